@@ -95,6 +95,7 @@ class Agent::Impl {
   void on(const ChildEnded& ended);
   void on(const Signalled& signalled) { ending_.take(signalled); }
   void on(const Asked& asked);
+  void on(const CheckpointFetched& fetched);
 
   void follow_map();
   void follow_lead();
@@ -121,6 +122,7 @@ class Agent::Impl {
   std::optional<Stamp> routed_;  // A later map whose hosts the links also know.
   Sent sent_;
   Progress progress_;
+  std::uint64_t reached_ = 0;  // Newest progress of a coordinator that trains, on whichever host.
   // The first host starts nothing else until its coordinator has checked the checkpoint.
   bool may_start_;
   bool has_led_ = false;
@@ -176,6 +178,9 @@ void Agent::Impl::on(const Heard& heard) {
         }
       },
       heard.message);
+  const auto* const append = std::get_if<Append>(&heard.message);
+  if (append != nullptr && append->progress > 0 && consensus_.leader(turn_.now) == heard.from)
+    reached_ = append->progress;
 }
 
 void Agent::Impl::on(const Traffic& traffic) {
@@ -211,9 +216,14 @@ void Agent::Impl::on(const Asked& asked) {
   plan_soon();
 }
 
+void Agent::Impl::on(const CheckpointFetched& fetched) {
+  if (lead_) lead_->planner.checkpoints().take(fetched);
+  plan_soon();
+}
+
 void Agent::Impl::note_progress(const RunStats& stats) {
   if (!stats.training) return;
-  progress_.applied = stats.samples.applied;
+  reached_ = progress_.applied = stats.samples.applied;
   consensus_.set_progress(progress_.applied);
   const auto is_in_touch = [&](const Host& host) {
     return host.votes && host.id != parts_.self && host.presence == Presence::Active &&
@@ -249,6 +259,7 @@ void Agent::Impl::start_anew() {
                    progress_.applied - shared, options_.is_script ? " steps" : " samples",
                    " here do not count"));
   progress_ = {};
+  reached_ = 0;
   consensus_.set_progress(0);
   lead_.reset();
   children_.dismiss(kCoordinator);
@@ -308,7 +319,9 @@ bool Agent::Impl::plan() {
     ClusterMap next = shown_;
     planner.take_over(next, consensus_.silence(turn_.now, shown_.leader));
     requests_.apply(next);
+    retire_restarted_hosts(next, shown_.next_host, planner.reports(), options_);
     planner.plan(next);
+    if (next.coordinator != shown_.coordinator) next.reached = std::max(next.reached, reached_);
     lead_->plans_at = turn_.wake;
     turn_.wake = std::min(wake, turn_.wake);
     if (next != shown_) {

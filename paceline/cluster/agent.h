@@ -45,6 +45,7 @@ struct Options {
   Duration server_timeout = std::chrono::seconds(300);
   Duration start_timeout = std::chrono::seconds(600);
   Duration join_timeout = std::chrono::seconds(1800);
+  Duration rejoin_timeout = std::chrono::seconds(60);
   Duration save_timeout = std::chrono::seconds(600);
   std::uint64_t seed = 1;
   std::string secret = {};  // Known only to this host. A leader derives new tokens from it.

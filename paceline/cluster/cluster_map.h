@@ -30,6 +30,9 @@ struct Offer {
   // Another agent of the run stands for this machine, because a job scheduler has started one for
   // each GPU. A machine has one vote.
   bool is_secondary = false;
+  // Checkpoint::samples of the newest checkpoint of this run on its disk, or 0. The leader raises
+  // its own, and clears that of a host from which it cannot get the checkpoint.
+  std::uint64_t checkpoint = 0;
   bool operator==(const Offer&) const = default;
 };
 
@@ -50,10 +53,18 @@ struct Host {
   bool votes = false;       // Changed only by Consensus.
   bool is_unfit = false;    // Its servers keep failing, so it gets no more shards.
   std::optional<bool> is_slow = {};  // See rate_hosts(). Null until the run has measured it.
+  bool has_restarted = false;        // It is lost, and its machine has joined as a new host.
   bool operator==(const Host&) const = default;
 };
 
 inline bool is_expelled(const Host& host) { return host.presence == Presence::Expelled; }
+
+// Returns the host's Offer::checkpoint if a leader may fetch it, or else 0. A checkpoint decides
+// the weights, so the run takes none from a host that it does not trust.
+inline std::uint64_t offered_checkpoint(const Host& host) {
+  const bool is_usable = host.is_trusted && !is_expelled(host) && !host.offer.address.empty();
+  return is_usable ? host.offer.checkpoint : 0;
+}
 
 // Server i runs on the host `primary`, and its backup on the host `backup`.
 struct Shard {
@@ -116,6 +127,7 @@ struct ClusterMap {
   // ---- A new leader must know these facts.
   Stage stage = Stage::New;
   std::uint64_t parameter_count = 0;  // 0 means unknown.
+  std::uint64_t reached = 0;  // See RunHistory::reached. It is 0 once the coordinator trains.
 
   const Host* find(HostId id) const;  // Null if there is no such host.
   Host* find(HostId id);

@@ -61,7 +61,8 @@ void CoordinatorKeeper::start(const ClusterMap& map, Time lease) {
                          .machines = machines_,
                          .lease = lease,
                          .has_trained = map.stage != Stage::New,
-                         .losses = std::exchange(losses_, {})};
+                         .losses = std::exchange(losses_, {}),
+                         .reached = map.reached};
   parts_.children.spawn(
       {.node = kCoordinator, .coordinator = std::move(start), .generation = map.generation},
       {map.generation, map.coordinator});

@@ -69,7 +69,8 @@ std::string news_of(const Host* before, const Host& host, bool leads) {
     case Presence::Active:
       return leads ? " is back, and follows this one from now on" : " is back";
     case Presence::Lost:
-      return " does not answer; the others go on without it";
+      return host.has_restarted ? " has restarted"
+                                : " does not answer; the others go on without it";
     case Presence::Leaving:
       return " leaves the run";
     case Presence::Expelled:
@@ -114,6 +115,33 @@ Status admit(ClusterMap& map, Offer offer, const Options& options) {
   return {};
 }
 
+// A newcomer has proven that it has its address, so the former host is gone and gives up its ranks.
+// A name proves nothing, so a host without an address must be silent, and may still come back.
+void retire_restarted_hosts(ClusterMap& map, HostId first_new, Reports& reports,
+                            const Options& options) {
+  for (Host& fresh : map.hosts) {
+    if (fresh.id < first_new) continue;
+    for (Host& old : map.hosts) {
+      if (old.id >= first_new || old.id == map.leader || old.has_restarted || is_expelled(old) ||
+          old.offer.address != fresh.offer.address)
+        continue;
+      if (fresh.offer.address.empty()) {
+        const bool is_silent = old.presence == Presence::Lost ||
+                               reports.has_been_silent(old.id, options.election_timeout);
+        if (old.offer.name != fresh.offer.name || !is_silent) continue;
+      } else {
+        if (fresh.offer.workers <= old.offer.workers) fresh.first_worker = old.first_worker;
+        old.offer.workers = 0;
+        old.offer.checkpoint = 0;
+      }
+      old.presence = Presence::Lost;
+      old.has_restarted = true;
+      reports.forget(old.id);
+      break;
+    }
+  }
+}
+
 void change_token(ClusterMap& map, const Options& options) {
   constexpr std::size_t kTokenDigits = 32;
   map.token = sha256_hex(options.secret + map.token).substr(0, kTokenDigits);
@@ -122,6 +150,7 @@ void change_token(ClusterMap& map, const Options& options) {
 void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
   for (Host& host : map.hosts) {
     host.presence = presence_of(host, host.id == map.leader, reports, options);
+    host.has_restarted &= host.presence == Presence::Lost;
     if (const HostReport* const report = reports.of(host.id)) host.is_unfit |= report->is_unfit;
   }
   std::erase_if(map.hosts, [&](const Host& host) {

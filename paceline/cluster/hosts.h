@@ -11,6 +11,11 @@ namespace paceline::core::agent {
 // Adds the host with the lowest free ranks, unless the map has its key already.
 Status admit(ClusterMap& map, Offer offer, const Options& options);
 
+// Finds the former hosts of the machines that have just joined, whose ids begin at `first_new`.
+// They count as lost at once, and not only after Options::lost_after.
+void retire_restarted_hosts(ClusterMap& map, HostId first_new, Reports& reports,
+                            const Options& options);
+
 // Nobody but this host can derive the new token from the old one.
 void change_token(ClusterMap& map, const Options& options);
 

@@ -103,7 +103,13 @@ struct Asked {
   std::uint64_t id = 0;  // Exactly one Reply has this id.
   Request request;
 };
-using Input = std::variant<Tick, Heard, Traffic, ChildSaid, ChildEnded, Signalled, Asked>;
+// The answer to FetchCheckpoint. After Code::Unavailable another try may succeed.
+struct CheckpointFetched {
+  HostId from = 0;
+  Result<std::uint64_t> samples = 0;  // Checkpoint::samples
+};
+using Input =
+    std::variant<Tick, Heard, Traffic, ChildSaid, ChildEnded, Signalled, Asked, CheckpointFetched>;
 
 // ---- outputs ----
 
@@ -127,6 +133,7 @@ struct CoordinatorStart {
   bool has_trained = false;  // The first step lies in the past, so no quorum is needed.
   // The losses that ended the former coordinator, for RunHistory::before.
   std::vector<Failure> losses = {};
+  std::uint64_t reached = 0;  // See RunHistory::reached.
 };
 struct Spawn {
   ChildId child = 0;
@@ -145,6 +152,10 @@ using Command = std::variant<ProcessDied, StopRequested, TakeOver, SaveNow, Mach
 struct Tell {
   ChildId child = 0;
   Command command;
+};
+// The driver copies that host's newest checkpoint of this run to this host's disk.
+struct FetchCheckpoint {
+  HostId from = 0;
 };
 // The user reads this text.
 struct Notify {
@@ -171,7 +182,7 @@ struct Exit {
   bool has_finished = false;   // The run has ended well, and so has its main script on this host.
 };
 
-using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit>;
+using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit, FetchCheckpoint>;
 using Outputs = std::vector<Output>;
 
 }  // namespace paceline::core::agent

@@ -61,6 +61,7 @@ void Planner::plan(ClusterMap& map) {
   if (parts_.options.is_script && !map.stopping) choose_main_worker(map, reports_);
   if (map.engine == Engine::ParameterServer) plan_shards(map);
   if (map.engine == Engine::Lockstep) map.shards = place_aggregators(map);
+  if (checkpoints_.advance(map, stats())) next_coordinator(map, true, parts_.turn.now);
   watch_coordinator(map);
 }
 
@@ -92,6 +93,7 @@ void Planner::learn(ClusterMap& map) const {
   const Child* const child = parts_.children.find(kCoordinator);
   if (child == nullptr || !child->stats) return;
   if (child->stats->training) map.stage = Stage::Training;
+  if (child->stats->training) map.reached = 0;
   if (const std::uint64_t count = child->stats->model.parameter_count) map.parameter_count = count;
 }
 

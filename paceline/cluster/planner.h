@@ -3,6 +3,7 @@
 #include <optional>
 #include <string>
 
+#include "paceline/cluster/checkpoint_search.h"
 #include "paceline/cluster/coordinator_keeper.h"
 #include "paceline/cluster/reports.h"
 #include "paceline/cluster/restarts.h"
@@ -29,6 +30,7 @@ class Planner {
   Planner(Parts parts, Workers& workers, bool begins_the_run);
 
   Reports& reports() { return reports_; }
+  CheckpointSearch& checkpoints() { return checkpoints_; }
   // The first call makes this host the map's leader. Call it before any other change of the map.
   // `former_silence` says how long ClusterMap::leader has been silent.
   void take_over(ClusterMap& map, Duration former_silence);
@@ -55,6 +57,7 @@ class Planner {
   Reports reports_;
   ShardPlanner shards_;
   CoordinatorKeeper coordinator_;
+  CheckpointSearch checkpoints_{parts_};
   Restarts restarts_;  // Losses of the coordinator and of this host's shards.
   bool begins_the_run_;
   bool has_taken_over_ = false;

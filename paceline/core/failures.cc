@@ -2,6 +2,8 @@
 
 #include <utility>
 
+#include "paceline/base/text.h"
+
 namespace paceline::core {
 
 Failure failure_of(NodeId node, FailureCause cause, std::string_view text) {
@@ -35,5 +37,9 @@ bool is_forced_stop(const Stop& first, const Stop& second) {
 }
 
 Stop forced_stop() { return {ExitCode::Interrupted, "Ctrl+C once more: the model is not saved"}; }
+
+std::string going_back(std::string_view to, std::string_view dropped, std::string_view why) {
+  return cat(kGoesBack, " to ", to, " and drops ", dropped, ", because ", why);
+}
 
 }  // namespace paceline::core

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstddef>
+#include <string>
 #include <string_view>
 
 #include "paceline/core/io.h"
@@ -22,5 +23,10 @@ bool absorbs(Failure& known, const Failure& death);
 // Returns true if the user has pressed Ctrl+C twice, and does not want to wait for the model.
 bool is_forced_stop(const Stop& first, const Stop& second);
 Stop forced_stop();
+
+inline constexpr std::string_view kGoesBack = "the run goes back";
+// Returns the warning of a run that drops training. It begins with kGoesBack. For example, `to` is
+// "step 100", and `dropped` is "33 steps".
+std::string going_back(std::string_view to, std::string_view dropped, std::string_view why);
 
 }  // namespace paceline::core

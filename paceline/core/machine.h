@@ -20,6 +20,8 @@ struct Machine {
   // The worker whose script prints and saves, set on one machine. If none has it, it is worker 0.
   std::optional<std::uint32_t> main_worker = {};
   bool is_trusted = true;  // Otherwise it never leads, and holds no shards.
+  // Checkpoint::samples of its newest checkpoint of this run, or 0 if the run cannot get one there.
+  std::uint64_t checkpoint = 0;
   bool operator==(const Machine&) const = default;
 };
 

@@ -69,4 +69,15 @@ bool Machines::has_other_hosts() const {
   return std::ranges::any_of(all_, [](const Machine& m) { return m.is_present && !m.is_local; });
 }
 
+bool Machines::has_newer_checkpoint(std::uint64_t samples) const {
+  const auto here = std::ranges::find_if(all_, &Machine::is_local);
+  if (here != all_.end()) samples = std::max(samples, here->checkpoint);
+  return std::ranges::any_of(all_, [&](const Machine& m) { return m.checkpoint > samples; });
+}
+
+bool Machines::may_regain_workers() const {
+  return std::ranges::any_of(
+      all_, [](const Machine& m) { return m.workers == 0 ? m.is_local : !m.is_present; });
+}
+
 }  // namespace paceline::core

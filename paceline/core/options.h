@@ -20,6 +20,7 @@ struct Timeouts {
   Duration slot = std::chrono::seconds(20);       // Reservation of a lost worker's slot.
   Duration server = std::chrono::seconds(20);     // Longest silence of a server.
   Duration workers = std::chrono::seconds(20);    // Longest time without any worker.
+  Duration rejoin = std::chrono::seconds(20);     // The same while a lost machine may come back.
   Duration save = std::chrono::seconds(30);       // Time for the servers to send their shards.
   Duration evaluator = std::chrono::seconds(60);  // A finished run's wait for an absent evaluator.
 };
@@ -51,6 +52,8 @@ struct RunHistory {
   std::uint64_t term = 0;
   std::optional<RunStats> before = {};  // Statistics that the last coordinator reported.
   std::uint64_t generation = 0;         // Only servers of this generation belong to the run.
+  // SampleCounts::applied that an earlier coordinator has reached. It may be a second old.
+  std::uint64_t reached = 0;
 };
 
 // Returns the number from which the coordinator of `term` counts its workers' incarnations. Each

@@ -179,6 +179,10 @@ struct ByteCounts {
 struct CheckpointStats {
   std::uint64_t written = 0;  // Checkpoints written during training.
   std::string problem = {};   // Why the last one was not written, or empty.
+  // Checkpoint::samples of the newest one that this coordinator has read or written.
+  std::uint64_t newest = 0;
+  // Set while the coordinator waits for another machine's checkpoint beyond these samples.
+  std::optional<std::uint64_t> awaits_beyond = {};
   bool operator==(const CheckpointStats&) const = default;
 };
 

@@ -128,7 +128,7 @@ Result<Hosting> join_run(Joining joining, const ScriptArgs& args, const Script& 
   joining.application.workers = script.workers;
   joining.application.script_sha256 = script.sha256;
   if (!joining.application.is_secondary)
-    joining.application.find_checkpoint = std::bind_front(find_own_checkpoint, runs_folder(args));
+    joining.application.find_checkpoints = std::bind_front(find_own_checkpoints, runs_folder(args));
   Status fits;  // The admission's error has another code.
   joining.application.check_config = [&](const std::string& of_run) {
     return fits = own_spec(of_run, args, script).map([](const store::RunSpec&) {});

@@ -110,21 +110,27 @@ void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::
              store::name_of_run(run), "`, and then resume that run"));
 }
 
-runtime::OwnCheckpoint find_own_checkpoint(const std::string& dir, const std::string& run,
-                                           const std::string& config) {
-  runtime::OwnCheckpoint newest;
+runtime::OwnCheckpoints find_own_checkpoints(const std::string& dir, const std::string& run,
+                                             const std::string& config) {
   const auto spec = store::parse_run_spec(config, "the run's configuration");
-  if (!spec || spec->run.resume.empty()) return newest;
+  if (!spec) return {};
+  Folders of_this_run;
+  runtime::OwnCheckpoint newest;
   for (const store::RunFolder& folder : store::list_host_folders(dir).value_or(Folders{})) {
     const std::string name = store::name_of_run(folder);
+    if (name != run && spec->run.resume.empty()) continue;
     const auto earlier = store::read_run_spec(folder.config());
-    if (name == run || !earlier || earlier->run.id != spec->run.id) continue;
+    if (!earlier || earlier->run.id != spec->run.id) continue;
+    if (name == run) {
+      of_this_run.push_back(folder);
+      continue;
+    }
     // Only a script's run has an id, which outlasts each resume.
     if (spec->run.id.empty() && !spec->run.resume.ends_with(name)) continue;
     if (const std::uint64_t progress = progress_in(folder); progress > newest.progress)
       newest = {store::absolute_path(folder.path), progress};
   }
-  return newest;
+  return {store::find_newest_checkpoint(of_this_run).samples, newest};
 }
 
 }  // namespace paceline::launch

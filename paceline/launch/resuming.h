@@ -6,7 +6,7 @@
 
 #include "paceline/launch/arguments.h"
 #include "paceline/launch/job_scheduler.h"
-#include "paceline/runtime/requests.h"
+#include "paceline/runtime/control.h"
 #include "paceline/store/run_folder.h"
 
 // A run resumes from a checkpoint of its first machine. If the machines share no disk, another one
@@ -28,7 +28,7 @@ report::Json read_last_map(const store::RunFolder& folder);
 void warn_of_other_checkpoints(const store::RunFolder& run, const std::set<std::string>& compared);
 
 // A machine looks below `dir` before it joins the run with this name and this RunSpec as TOML.
-runtime::OwnCheckpoint find_own_checkpoint(const std::string& dir, const std::string& run,
-                                           const std::string& config);
+runtime::OwnCheckpoints find_own_checkpoints(const std::string& dir, const std::string& run,
+                                             const std::string& config);
 
 }  // namespace paceline::launch

@@ -158,9 +158,11 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
                          .bytes_per_second = static_cast<std::uint64_t>(link.bytes_per_second),
                          .is_secondary = application.is_secondary}};
   join.signature = (*port)->identity().sign(text_to_sign(join.offer, run.token));
-  if (application.find_checkpoint) {
-    join.checkpoint =
-        application.find_checkpoint(report::text(*hello, "run"), report::text(*hello, "config"));
+  if (application.find_checkpoints) {
+    const OwnCheckpoints own =
+        application.find_checkpoints(report::text(*hello, "run"), report::text(*hello, "config"));
+    join.offer.checkpoint = own.of_this_run;
+    join.checkpoint = own.of_earlier_runs;
   }
   std::string leader = run.address;
   auto welcome = ask_leader(leader, {run.token}, join, kDecision).and_then(parse_welcome);

@@ -50,6 +50,10 @@ struct LinkSpeed {
 // Exchanges up to 9 MB with that host, and half a megabyte on a slow link.
 Result<LinkSpeed> measure_link(const net::JoinToken& run);
 
+struct OwnCheckpoints {
+  std::uint64_t of_this_run = 0;  // See core::agent::Offer::checkpoint.
+  OwnCheckpoint of_earlier_runs = {};
+};
 struct Application {
   std::uint32_t workers = 0;
   std::string script_sha256 = {};  // Empty for a run of C++ workers.
@@ -63,7 +67,7 @@ struct Application {
   // it has admitted.
   std::function<Status(const std::string&)> check_config = {};
   // Gets the run's name, and its RunSpec as TOML.
-  std::function<OwnCheckpoint(const std::string&, const std::string&)> find_checkpoint = {};
+  std::function<OwnCheckpoints(const std::string&, const std::string&)> find_checkpoints = {};
 };
 class Port;
 struct Admission {

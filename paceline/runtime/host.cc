@@ -4,6 +4,7 @@
 #include <map>
 #include <memory>
 #include <system_error>
+#include <thread>
 #include <utility>
 
 #include "paceline/base/hash.h"
@@ -12,6 +13,7 @@
 #include "paceline/os/events.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/output.h"
+#include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/children.h"
 #include "paceline/runtime/commands.h"
 #include "paceline/runtime/fetcher.h"
@@ -31,6 +33,7 @@ namespace agent = core::agent;
 constexpr Duration kLookAround = std::chrono::milliseconds(200);
 constexpr Duration kLeastSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
 constexpr Duration kLookAtLogs = std::chrono::seconds(10);
+constexpr Duration kPieceTimeout = std::chrono::seconds(60);      // for one piece of a checkpoint
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
 
 agent::Signalled input_of(os::StopSignal signal) {
@@ -70,8 +73,8 @@ struct Progress {
 // A Host feeds an Agent, and carries out its outputs. It decides nothing about the run.
 //
 // Invariant: its thread waits only in Children::wait(), because the agent's heartbeats and the
-// coordinator's lease depend on it. RequestHandler, Fetcher and HostFiles do the slow work on their
-// threads.
+// coordinator's lease depend on it. RequestHandler, Fetcher, HostFiles and the fetch of a
+// checkpoint do the slow work on their threads.
 class Host {
  public:
   Host(const HostOptions& options, Membership membership, os::Signals& signals);
@@ -111,6 +114,7 @@ class Host {
     if (!refusals_.are_quoted_in(notify.text)) notice(notify.text);
   }
   void carry_out(const agent::Reply& reply);
+  void carry_out(const agent::FetchCheckpoint& fetch);
   void carry_out(const agent::Exit& exit) { exit_ = exit; }
 
   void end_children();
@@ -135,6 +139,7 @@ class Host {
   std::optional<agent::Exit> exit_;
   RequestHandler handler_;
   Fetcher fetcher_;
+  std::jthread checkpoint_fetch_;
 };
 
 Host::Host(const HostOptions& options, Membership membership, os::Signals& signals)
@@ -173,6 +178,7 @@ RequestHandler::Options Host::handler_options() {
           .script_sha256 = admission.script_sha256,
           .is_local = is_loopback(ip_of(port().address())),
           .history = files_.folder().through_link().history(),
+          .folder = {store::absolute_path(options_.folder.path), files_.folder().link},
           .status = programs_.status_file,
           .ask_agent = ask,
           .on_notice = [this](const std::string& text) { port().inbox().post(Notice{text}); }};
@@ -454,6 +460,29 @@ void Host::carry_out(const agent::Reply& reply) {
   if (const auto asked = asked_.extract(reply.id)) asked.mapped()(reply);
 }
 
+// The new thread stops a fetch of an earlier term, and waits for it.
+void Host::carry_out(const agent::FetchCheckpoint& fetch) {
+  const agent::Host* const host = agent_.latest_map().find(fetch.from);
+  const net::Credentials credentials{.identity = port().identity(),
+                                     .peer_key = host != nullptr ? host->offer.key : ""};
+  auto work = [this, fetch, credentials, address = view_.address_of(fetch.from),
+               folder = files_.folder().now(),
+               earlier = std::move(checkpoint_fetch_)](const std::stop_token& stop) mutable {
+    earlier = {};
+    auto samples = fetch_checkpoint(folder, [&](const AskCheckpoint& piece) {
+      return net::request(address, credentials, to_text(piece), kPieceTimeout, stop);
+    });
+    if (!stop.stop_requested())
+      port().inbox().post(agent::Input(agent::CheckpointFetched{fetch.from, std::move(samples)}));
+  };
+  try {
+    os::without_signals([&] { checkpoint_fetch_ = std::jthread(std::move(work)); });
+  } catch (const std::system_error& error) {
+    port().inbox().post(agent::Input(agent::CheckpointFetched{
+        fetch.from, fail(Code::Unavailable, cat("cannot start a thread: ", error.what()))}));
+  }
+}
+
 // ---- the end ----
 
 void Host::end_children() {
@@ -461,6 +490,7 @@ void Host::end_children() {
     on_reply({.error = Error{Code::Unavailable, "this machine's part in the run is over"}});
   }
   children_.close_inputs();
+  checkpoint_fetch_.request_stop();
   fetcher_.finish();
   bool is_forced = false;
   os::end_descendants(exit_->grace, [&] {

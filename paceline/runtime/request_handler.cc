@@ -10,6 +10,7 @@
 #include "paceline/os/machine.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/report/observer/observer.h"
+#include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
 
@@ -159,6 +160,16 @@ Json RequestHandler::redirect(HostId leader, const net::Caller& caller) const {
   }
   if (address.empty()) return refusal({Code::Unavailable, "the run's leader has no address"});
   return {{"redirect", address}};
+}
+
+// ---- what a host that may lead may ask ----
+
+void RequestHandler::answer(const Question& question, const AskCheckpoint& piece) {
+  const bool is_trusted = question.caller.kind == net::Caller::Kind::Host &&
+                          view_.map->find(question.caller.host)->is_trusted;
+  if (!is_trusted)
+    return reply(question, refusal({Code::Refused, "only a trusted machine gets a checkpoint"}));
+  question.answer(answer_with_checkpoint(options_.folder.now(), piece));
 }
 
 // ---- joining ----

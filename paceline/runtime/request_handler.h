@@ -31,6 +31,7 @@ class RequestHandler {
     std::string script_sha256;
     bool is_local = false;  // The host listens only on the loopback.
     std::filesystem::path history;
+    store::RunFolder folder = {};
     std::filesystem::path status;  // File from which this host's scripts read the status.
     // The handler's threads call these two. Any thread may call the OnReply.
     std::function<void(core::agent::Request, OnReply)> ask_agent;
@@ -52,6 +53,7 @@ class RequestHandler {
   void answer(const Question& question, const AskStatus&);
   void answer(const Question& question, const AskHistory&);
   void answer(const Question& question, const AskFrames& frames);
+  void answer(const Question& question, const AskCheckpoint& piece);
   void answer(const Question& question, AskJoin join);
   void answer(const Question& question, core::agent::Request request);
   void answer_long_polls();

@@ -18,7 +18,7 @@ using report::Json;
 using report::text;
 using report::whole_number;
 
-constexpr JsonLimits kRequestJson{.bytes = 1U << 20U, .depth = 4, .keys = 16, .values = 64};
+constexpr JsonLimits kRequestJson{.bytes = 1U << 20U, .depth = 4, .keys = 24, .values = 64};
 constexpr std::size_t kMaxName = 64;      // bytes
 constexpr std::size_t kMaxAddress = 262;  // bytes
 constexpr std::size_t kMaxSentence = 1024;
@@ -49,6 +49,9 @@ Json json_of(const AskFrames& frames) {
           {"with_stats", frames.with_stats},
           {"awaits_batching", frames.awaits_batching}};
 }
+Json json_of(const AskCheckpoint& piece) {
+  return {{"ask", "checkpoint"}, {"part", piece.part}, {"offset", piece.offset}};
+}
 Json json_of(const AskJoin& join) {
   const core::agent::Offer& offer = join.offer;
   return {{"ask", "join"},
@@ -57,6 +60,7 @@ Json json_of(const AskJoin& join) {
           {"signature", join.signature},
           {"checkpoint_folder", join.checkpoint.folder},
           {"checkpoint_progress", join.checkpoint.progress},
+          {"checkpoint", offer.checkpoint},
           {"name", offer.name},
           {"key", offer.key},
           {"address", offer.address},
@@ -81,7 +85,8 @@ Result<Request> parse_join(const Json& json) {
                          .workers = whole_number<std::uint32_t>(json, "workers"),
                          .memory_bytes = whole_number<std::uint64_t>(json, "memory_bytes"),
                          .bytes_per_second = whole_number<std::uint64_t>(json, "bytes_per_second"),
-                         .is_secondary = field(json, "is_secondary") == true},
+                         .is_secondary = field(json, "is_secondary") == true,
+                         .checkpoint = whole_number<std::uint64_t>(json, "checkpoint")},
                .signature = short_text(json, "signature", kMaxSentence),
                .checkpoint = {short_text(json, "checkpoint_folder", kMaxSentence),
                               whole_number<std::uint64_t>(json, "checkpoint_progress")}};
@@ -125,6 +130,10 @@ Result<Request> parse_request(std::string_view text) {
   if (ask == "frames")
     return AskFrames{field(json, "known"), field(json, "with_stats") == true,
                      field(json, "awaits_batching") == true};
+  if (ask == "checkpoint") {
+    return AskCheckpoint{whole_number<std::size_t>(json, "part"),
+                         whole_number<std::uint64_t>(json, "offset")};
+  }
   if (ask == "join") return parse_join(json);
   if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};
   if (ask == "save") return core::SaveNow{};

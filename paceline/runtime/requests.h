@@ -29,6 +29,11 @@ struct AskFrames {
   // Asks for a long poll: while the status lacks the batching, the answer waits for the next frame.
   bool awaits_batching = false;
 };
+// A trusted host asks for a piece of the newest checkpoint (checkpoint_transfer.h).
+struct AskCheckpoint {
+  std::size_t part = 0;  // Index into store::kCheckpointParts.
+  std::uint64_t offset = 0;
+};
 // The newest checkpoint that a machine has from earlier runs of a resumed training.
 struct OwnCheckpoint {
   std::string folder = {};
@@ -47,8 +52,8 @@ std::string text_to_sign(const core::agent::Offer& offer, const std::string& tok
 
 // Only the owner may ask for the last four.
 using Request =
-    std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskJoin, core::agent::StopRun,
-                 core::SaveNow, core::agent::Remove, core::agent::Revoke>;
+    std::variant<AskHello, AskStatus, AskHistory, AskFrames, AskCheckpoint, AskJoin,
+                 core::agent::StopRun, core::SaveNow, core::agent::Remove, core::agent::Revoke>;
 
 std::string to_text(const Request& request);
 // Names in the result are short and printable, and addresses are TCP addresses.

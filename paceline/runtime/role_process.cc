@@ -60,9 +60,19 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   // Without shards, a later coordinator needs the checkpoint in case all workers are lost too.
   const bool rolls_back = !resumes && (start.rolls_back || config.is_lockstep());
   if (!rolls_back && !resumes) return nullptr;
-  auto found = store::read_newest_checkpoint(folder.checkpoints(), [&](const Error& damage) {
+  const auto on_damage = [&](const Error& damage) {
     process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
-  });
+  };
+  // This machine may have led before a reboot, or share its disk with a former leader.
+  if (rolls_back && start.term > 0 && config.cluster.trust == store::Trust::All) {
+    const store::NewestCheckpoint newest = store::find_newest_checkpoint(folder);
+    const std::uint64_t own = store::newest_progress(folder.checkpoints()).value_or(0);
+    if (newest.samples > own) {
+      auto other = store::read_newest_checkpoint(newest.folder, on_damage);
+      if (other && (*other)->samples > own) return other;
+    }
+  }
+  auto found = store::read_newest_checkpoint(folder.checkpoints(), on_damage);
   if (!found && found.error().code == Code::Refused) return found;
   if (!found && rolls_back) return nullptr;  // The run has no checkpoint yet, and begins anew.
   if (!found || rolls_back) return found;
@@ -232,7 +242,8 @@ Result<int> coordinate(RunProcess& process) {
   options.history = {.resume = std::move(*checkpoint),
                      .term = start.term,
                      .before = process.job().before,
-                     .generation = process.job().generation};
+                     .generation = process.job().generation,
+                     .reached = start.reached};
   if (auto& before = options.history.before) {
     before->failures.insert(before->failures.end(), start.losses.begin(), start.losses.end());
   }

@@ -34,6 +34,7 @@ Json hosts_json(const core::agent::ClusterMap& map, std::optional<HostId> leader
   }
   Json hosts = Json::array();
   for (const core::agent::Host& host : map.hosts) {
+    if (host.has_restarted) continue;  // A later entry stands for its machine.
     hosts.push_back({{"id", host.id},
                      {"name", host.offer.name},
                      {"address", report::or_null(host.offer.address)},
@@ -78,7 +79,7 @@ HostNames View::names() const {
     if (offer.workers == 0) continue;
     const std::string ip = ip_of(offer.address);
     const std::string name =
-        taken.insert(offer.name).second
+        host.has_restarted || taken.insert(offer.name).second
             ? offer.name
             : cat(offer.name, " (", ip.empty() ? cat("host ", host.id) : ip, ")");
     const std::size_t end = std::size_t{host.first_worker} + offer.workers;

@@ -49,6 +49,7 @@ class Driver : public Children {
   bool run_events();
   void give_up(const std::string& why);
   void sum_up(core::RunStats stats);
+  const core::RunStats* newest_stats() const { return stats_; }  // Null without a coordinator.
 
   // ---- processes
   std::optional<Pid> spawn(Site site, const core::agent::Spawn& spawn) override;

@@ -13,6 +13,7 @@ namespace agent = core::agent;
 constexpr Duration kNotice = std::chrono::milliseconds(5);  // Delay until an agent notices a death.
 constexpr Duration kTrafficEvery = std::chrono::milliseconds(500);
 constexpr Duration kAskAgain = std::chrono::seconds(1);
+constexpr Duration kFetch = std::chrono::seconds(2);  // Time to copy a checkpoint to another host.
 
 }  // namespace
 
@@ -26,7 +27,8 @@ std::shared_ptr<const core::Checkpoint> Disk::best() const {
 core::RunHistory Disk::history(const agent::Spawn& spawn, bool resumes) const {
   core::RunHistory history{.resume = resumes ? best() : nullptr,
                            .term = spawn.coordinator.term,
-                           .generation = spawn.generation};
+                           .generation = spawn.generation,
+                           .reached = spawn.coordinator.reached};
   if (!stats) return history;
   history.before = *stats;
   std::ranges::copy(spawn.coordinator.losses, std::back_inserter(history.before->failures));
@@ -49,6 +51,7 @@ Hosts::Hosts(World& world, const Scenario& scenario, agent::Options options, Top
 void Hosts::begin() {
   start(0, agent::kFirstHost, agent::first_map(options_, offer_of(0), "token", "owner"));
   for (Site site = 1; site < sites_.size(); ++site) {
+    if (scenario_.hosts[site].reboot_of) continue;
     world_.plan(world_.now() + scenario_.hosts[site].joins, [this, site] { join(site); });
   }
 }
@@ -71,11 +74,18 @@ agent::Offer Hosts::offer_of(Site site) const {
   const HostSpec& plan = scenario_.hosts.empty() ? alone : scenario_.hosts[site];
   const LinkOptions link = plan.link.value_or(LinkOptions{});
   const auto rate = static_cast<double>(link.upload > 0 ? link.upload : link.bytes_per_second);
-  return {.name = key_of(site),
+  const std::string machine = key_of(first_site_of(site));
+  const auto checkpoint = plan.reboot_of ? sites_[site].disk.best() : nullptr;
+  return {.name = machine,
           .key = key_of(site),
-          .address = topology_.is_reachable(site) ? key_of(site) : "",
+          .address = topology_.is_reachable(site) ? machine : "",
           .workers = plan.workers,
-          .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale)};
+          .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale),
+          .checkpoint = checkpoint ? checkpoint->samples : 0};
+}
+
+Site Hosts::first_site_of(Site site) const {
+  return scenario_.hosts.empty() ? site : scenario_.hosts[site].reboot_of.value_or(site);
 }
 
 // Two hosts may both believe that they lead. The one with the later term counts.
@@ -125,6 +135,16 @@ void Hosts::switch_off(Site site) {
   network_.switch_off(site);
   kill_children(site, "its host is switched off");
   if (!is_running()) end_ = {{ExitCode::Failed, "the last host is switched off"}, site};
+}
+
+void Hosts::reboot(Site site) {
+  for (Site next = 0; next < sites_.size(); ++next) {
+    if (scenario_.hosts[next].reboot_of != first_site_of(site)) continue;
+    if (std::exchange(sites_[next].is_booted, true)) continue;
+    sites_[next].disk = {sites_[site].disk.checkpoint, sites_[site].disk.cached};
+    return join(next);
+  }
+  children_.fail("the scenario has no site for a reboot");
 }
 
 // ---- inputs ----
@@ -320,6 +340,24 @@ void Hosts::carry_out(Site, const agent::Reply& reply) {
   const auto answer = asked_.extract(reply.id);
   if (!answer) return children_.fail("an agent answers a request twice");
   answer.mapped()(reply);
+}
+
+void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
+  const std::optional<Site> from = topology_.site_of_host(site, fetch.from);
+  world_.plan(world_.now() + kFetch, [=, this] {
+    if (!runs(site)) return;
+    const bool answers = from && runs(*from) && world_.now() >= sites_[*from].frozen_until &&
+                         topology_.is_open(site, *from) && topology_.is_open(*from, site);
+    const auto checkpoint = answers ? sites_[*from].disk.best() : nullptr;
+    agent::CheckpointFetched fetched{fetch.from, fail(Code::Unavailable, "it does not answer")};
+    if (checkpoint) {
+      Disk& disk = sites_[site].disk;
+      if (!disk.best() || disk.best()->samples < checkpoint->samples)
+        disk = {sites_[*from].disk.checkpoint, sites_[*from].disk.cached, disk.stats};
+      fetched.samples = checkpoint->samples;
+    }
+    post(site, world_.now(), std::move(fetched));
+  });
 }
 
 void Hosts::carry_out(Site site, const agent::Exit& exit) {

@@ -70,9 +70,12 @@ class Hosts {
   void signal(Site site, ExitCode exit_code, std::string why);
   void freeze(Site site, Duration length);
   void switch_off(Site site);
+  // The machine of this site, which is off, joins again with its disk. It needs a free site.
+  void reboot(Site site);
 
   bool runs(Site site) const { return sites_[site].agent && !sites_[site].is_gone; }
   std::optional<Site> leader() const;
+  Site first_site_of(Site site) const;  // It is the same for all sites of a machine.
   const core::agent::Agent& agent_at(Site site) const { return *sites_[site].agent; }
   Disk& disk(Site site) { return sites_[site].disk; }
   const core::agent::ClusterMap& map(Site site) const { return sites_[site].agent->map(); }
@@ -89,7 +92,8 @@ class Hosts {
     std::unique_ptr<core::agent::Agent> agent;  // Null until the run admits the host.
     std::map<core::agent::ChildId, Pid> children;
     Disk disk;
-    bool is_gone = false;  // The agent has exited, or the host is switched off.
+    bool is_gone = false;    // The agent has exited, or the host is switched off.
+    bool is_booted = false;  // Only for a site with HostSpec::reboot_of.
     Time frozen_until{};
     Time posted{};  // Arrival time of the last input from a child.
     Time ticks = Time::max();
@@ -113,6 +117,7 @@ class Hosts {
   void carry_out(Site site, const core::agent::Notify& notify);
   void carry_out(Site site, const core::agent::Reply& reply);
   void carry_out(Site site, const core::agent::Exit& exit);
+  void carry_out(Site site, const core::agent::FetchCheckpoint& fetch);
   void arrive(Site from, Site to, core::agent::Message message);
   void carried(Site from, Site to);
   void kill_children(Site site, const std::string& why);

@@ -13,6 +13,45 @@ using namespace testing;
 using ::testing::ElementsAre;
 using ::testing::IsEmpty;
 
+// The first seeds of `paceline-swarm --reboots`.
+TEST(Hosts, NeverGoBackInSilenceWhenTheyReboot) {
+  std::uint64_t have_gone_back = 0;
+  for (std::uint64_t seed = 1; seed <= 24; ++seed) {
+    SCOPED_TRACE(::testing::Message() << "paceline-swarm --reboots --seed " << seed);
+    const SimResult result =
+        seed % 4 == 0 ? run(draw_reboots(seed)) : SimResult(run(lockstep::draw_reboots(seed)));
+    EXPECT_EQ(result.failure, "");
+    have_gone_back += result.stats.samples.again.all() > 1;
+  }
+  EXPECT_GT(have_gone_back, 2U);
+}
+
+// The only machine with a worker is away for longer than Timeouts::workers, and starts slowly.
+TEST(Hosts, ARunWithoutWorkersWaitsForAMachineThatReboots) {
+  for (const bool comes_in_time : {true, false}) {
+    const auto add_reboot = [&](TestScenario& cluster, core::Timeouts& timeouts) {
+      cluster.hosts = {{.workers = 0}, {}, {.reboot_of = 1}};
+      cluster.agent.trusts_all = false;
+      cluster.speeds = {{.step = seconds(1)}};
+      cluster.start_at = {seconds(30)};
+      cluster.host_faults = {{HostFault::Kind::Reboot, 1, seconds(45), seconds(50)}};
+      cluster.may_fail = !comes_in_time;
+      timeouts.rejoin = seconds(comes_in_time ? 40 : 25);
+    };
+    lockstep::Setup setup{.run = {.workers = 0}, .program = {.steps = 30}};
+    add_reboot(setup.cluster, setup.run.timeouts);
+    TestScenario scenario;
+    scenario.run.samples = 30 * scenario.run.batch_size;
+    scenario.run.workers = 1;
+    add_reboot(scenario, scenario.run.timeouts);
+    for (const SimResult& result : {SimResult(run(setup)), run(scenario)}) {
+      EXPECT_EQ(result.failure, "");
+      EXPECT_EQ(result.exit_code == 0, comes_in_time) << result.why;
+      EXPECT_EQ(result.why.find("cluster.rejoin_timeout") == std::string::npos, comes_in_time);
+    }
+  }
+}
+
 // The first seeds of `paceline-swarm --hosts`.
 TEST(Hosts, KeepEveryPromiseUnderFaults) {
   std::uint64_t complete = 0;

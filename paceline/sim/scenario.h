@@ -72,6 +72,9 @@ struct HostSpec {
   bool is_reachable = true;  // Otherwise it only dials out. The first host is always reachable.
   Time joins{};
   std::optional<LinkOptions> link = {};  // Shared by its processes. Without it `network` applies.
+  // A reboot gives a machine a new agent, and so a new site. Such a site names the machine's first
+  // one, and joins only after Hosts::reboot().
+  std::optional<Site> reboot_of = {};
 };
 
 // No packet gets from one host to the other one. The opposite direction needs its own cut.

@@ -403,6 +403,12 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
 
 // ---- the checkpoints of a folder ----
 
+std::string name_of_update(Version version) {
+  std::string number = cat(version);
+  number.insert(0, kDigits - std::min(number.size(), kDigits), '0');
+  return cat(kUpdate, number);
+}
+
 std::string_view name_before_adoption(std::string_view name) {
   while (name.starts_with(kAdopted)) name.remove_prefix(kAdopted.size());
   return name;
@@ -487,11 +493,10 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   metadata["inputs"] = checkpoint.inputs;
   metadata["version"] = cat(checkpoint.version);
   metadata[std::string(unit)] = cat(checkpoint.in_units(checkpoint.samples));
-  std::string number = cat(checkpoint.version);
-  number.insert(0, kDigits - std::min(number.size(), kDigits), '0');
-  const std::string name = save.when == core::Save::When::Complete  ? "final"
-                           : save.when == core::Save::When::Stopped ? "last"
-                                                                    : cat(kUpdate, number);
+  const std::string name = save.when == core::Save::When::Complete ? "final"
+                           : save.when == core::Save::When::Stopped
+                               ? "last"
+                               : name_of_update(checkpoint.version);
   const fs::path path = folder / cat(name, kModel);
   const auto model = write_entries(path, std::move(entries->model), checkpoint, metadata);
   if (!model) return fail(model.error());
@@ -545,6 +550,40 @@ Result<std::uint64_t> newest_progress(const fs::path& folder) {
     if (each.is_finished) problem = each.problem;
   }
   return fail(std::move(problem));
+}
+
+NewestCheckpoint find_newest_checkpoint(std::span<const RunFolder> folders) {
+  NewestCheckpoint newest;
+  for (const RunFolder& run : folders) {
+    for (const fs::path& folder : {run.checkpoints(), run.cached_model()}) {
+      const std::uint64_t samples = newest_progress(folder).value_or(0);
+      if (samples > newest.samples) newest = {folder, samples};
+    }
+  }
+  return newest;
+}
+
+NewestCheckpoint find_newest_checkpoint(const RunFolder& run) {
+  return find_newest_checkpoint(folders_of_run(run).value_or(std::vector{run}));
+}
+
+Result<std::uint64_t> move_checkpoint(const fs::path& from, const fs::path& to) {
+  const std::string name = newest_checkpoint(from);
+  if (name.empty()) return fail(Code::Corruption, "this checkpoint is damaged");
+  const auto checkpoint = read_checkpoint(from / cat(name, kRun));
+  if (!checkpoint) return fail(checkpoint.error());
+  for (const std::string_view part : kCheckpointParts) {
+    const fs::path file = from / cat(name, part);
+    std::error_code error;
+    os::sync_to_disk(file);
+    fs::rename(file, to / cat(name_of_update(checkpoint->version), part), error);
+    if (error) {
+      return fail(Code::Refused, cat("the checkpoint cannot be moved: ", error.message()),
+                  "may you write there?", to.string());
+    }
+  }
+  os::sync_to_disk(to);
+  return checkpoint->samples;
 }
 
 Status adopt_checkpoints(const fs::path& from, const fs::path& to) {

@@ -14,6 +14,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/core/io.h"
+#include "paceline/store/run_folder.h"
 
 // A run may be killed while it writes, and a disk may fill up or damage a file. A resumed run must
 // never load half a model. It must not mistake a disk that fails for an empty one either, because
@@ -55,10 +56,25 @@ std::string newest_checkpoint(const std::filesystem::path& folder);
 // finished, and Code::Corruption if all manifests are damaged.
 Result<std::uint64_t> newest_progress(const std::filesystem::path& folder);
 
+// A machine has a folder for each time that it has joined a run, and may share its disk with
+// others.
+struct NewestCheckpoint {
+  std::filesystem::path folder = {};  // Empty if there is no checkpoint.
+  std::uint64_t samples = 0;
+};
+// Looks at the checkpoints and the cached models of these folders. The first one wins a tie.
+NewestCheckpoint find_newest_checkpoint(std::span<const RunFolder> folders);
+// Looks at all folders of this run on the disk.
+NewestCheckpoint find_newest_checkpoint(const RunFolder& run);
+
 // Puts the newest checkpoints of another run into a folder, without a copy where that is possible.
 Status adopt_checkpoints(const std::filesystem::path& from, const std::filesystem::path& to);
 
-// Does the same with the model that a worker has cached (parameter_server/worker/cached_model.h),
+// Moves the newest whole checkpoint of `from` into `to`, and returns its samples.
+Result<std::uint64_t> move_checkpoint(const std::filesystem::path& from,
+                                      const std::filesystem::path& to);
+
+// Adopts the model that a worker has cached (parameter_server/worker/cached_model.h),
 // if it is newer than all checkpoints in `to`. If it has no optimizers' state, that comes from the
 // newest of these. Returns the model's path, or nothing if it took no model.
 Result<std::filesystem::path> adopt_cached_model(const std::filesystem::path& cached,

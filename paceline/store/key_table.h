@@ -180,6 +180,11 @@ void each_key(C& config, const Visit& visit) {
             "Seconds that the run keeps a lost worker's slot, or waits without any worker.",
             kSeconds},
         cluster.give_up_after);
+  visit(Key{"cluster.rejoin_timeout",
+            "Seconds that the run waits for a lost machine, if no other one has a worker or the "
+            "newest model. With `--on HOST` the default is 1800.",
+            {0, 1e6}},
+        cluster.rejoin_timeout);
   visit(Key{"cluster.server_timeout",
             "Seconds that a run waits for a server, or a process for the coordinator.", kSeconds},
         cluster.server_timeout);

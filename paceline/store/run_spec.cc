@@ -647,6 +647,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.timeouts.hang = from_seconds(cluster.hang_after);
   options.timeouts.slot = from_seconds(cluster.give_up_after);
   options.timeouts.workers = from_seconds(cluster.give_up_after);
+  options.timeouts.rejoin = from_seconds(cluster.rejoin_timeout);
   // The agent kills a silent server earlier, and the run goes on from the newest model.
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
@@ -684,6 +685,7 @@ core::agent::Options agent_options(const RunSpec& config) {
   options.server_timeout = from_seconds(cluster.server_timeout);
   options.start_timeout = from_seconds(cluster.start_timeout);
   options.join_timeout = from_seconds(cluster.join_timeout);
+  options.rejoin_timeout = from_seconds(cluster.rejoin_timeout);
   options.save_timeout = from_seconds(config.run.save_timeout);
   return options;
 }

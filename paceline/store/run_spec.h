@@ -135,6 +135,7 @@ struct RunSpec {
     double hang_after = 30;
     double attach_timeout = 120;
     double give_up_after = 60;
+    double rejoin_timeout = 60;
     double server_timeout = 300;
     double election_timeout = 3;
     double minority_timeout = 43200;

@@ -241,6 +241,34 @@ def test_only_one_side_of_a_cut_trains_when_a_host_changes_sides(hosts, tmp_path
 
 
 @pytest.mark.full
+def test_the_run_takes_the_checkpoint_of_a_host_that_has_rebooted(hosts, tmp_path):
+    """Only host 0 has trained, because the other scripts start slowly."""
+    slow = """
+import pathlib, sys, time
+while pathlib.Path.cwd().name != "0" and not pathlib.Path(sys.argv[1], "started").exists():
+    time.sleep(0.1)
+"""
+    run = OpenRun(hosts, tmp_path, "--set", "run.checkpoint_every=1", "--set", "cluster.rejoin_timeout=600", script=slow + SCRIPT)
+    run.admit(1)
+    run.admit(2)
+
+    def checkpoints():
+        return {int(path.stem.removeprefix("update-")) for path in run.run_folder(0).glob("checkpoints/update-*[0-9].json")}
+
+    first = max(run.wait_for("a checkpoint", checkpoints))
+    run.wait_for("the other hosts to hear of it", lambda: (run.status(1).get("step") or 0) > first + 100)
+    hosts.power_off(0)
+    newest = max(checkpoints())
+    (tmp_path / "started").touch()
+    leader = run.wait_for("the wait", lambda: [i for i in (1, 2) if "which has a checkpoint" in run.errors(i)])[0]
+    hosts.plug(0, "up")
+    run.join(0, key=run.key.replace(hosts.address(0), hosts.address(leader)))
+    assert run.wait_for("the step back", lambda: re.search(r"goes back to step (\d+) and drops", run.errors(leader)))[1] == str(newest)
+    run.wait_for("training", lambda: (run.status(leader).get("step") or 0) > newest + 10)
+    assert len(run.machines(leader)) == 3
+
+
+@pytest.mark.full
 def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
     """Neither can tell who is cut off. When they meet again, the one that has trained less follows."""
     run = OpenRun(hosts, tmp_path)

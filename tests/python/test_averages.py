@@ -46,5 +46,5 @@ def test_a_counter_that_moves_before_the_weights_do_is_an_update():
 
 
 def test_the_settings_of_an_average_are_facts_and_its_counter_is_none():
-    stated = facts.collect(Components(averages=[Warming(0.99)]), None, 0, {}, [])["facts"]
-    assert [(fact["name"], fact["value"]) for fact in stated if "Warming" in fact["name"]] == [("the decay of Warming", "0.99")]
+    stated = facts.collect(Components(averages=[Warming(0.99)]), None, 0, {})
+    assert [(fact.name, fact.value) for fact in stated if "Warming" in fact.name] == [("the decay of Warming", "0.99")]

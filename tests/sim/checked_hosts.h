@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <optional>
 #include <string>
 #include <utility>
@@ -8,13 +9,14 @@
 #include "paceline/protocol/codec.h"
 #include "paceline/sim/driver.h"
 #include "tests/sim/host_faults.h"
+#include "tests/sim/rollback_checker.h"
 
 namespace paceline::sim {
 
 // Python's exit code after an exception, however its worker has ended.
 inline constexpr int kExceptionExitCode = 1;
 
-// Adds the faults of whole hosts and the HostChecker to the Driver of either engine. Each message
+// Adds the faults of whole hosts and their checkers to the Driver of either engine. Each message
 // passes the codec, as on a real link.
 template <typename Engine>
 class CheckedHosts : public Engine {
@@ -24,7 +26,16 @@ class CheckedHosts : public Engine {
   explicit CheckedHosts(const TestScenario& scenario, Arguments&&... arguments)
       : Engine(std::forward<Arguments>(arguments)...),
         host_checker_(this->world_, scenario, this->topology_),
-        host_faults_(this->world_, scenario, this->topology_, this->hosts_, *this, host_checker_) {}
+        host_faults_(this->world_, scenario, this->topology_, this->hosts_, *this, host_checker_),
+        rollback_checker_(this->world_, scenario, this->hosts_) {
+    host_faults_.on_reboot = std::bind_front(&RollbackChecker::see_reboot, &rollback_checker_);
+  }
+
+  void perform(Pid pid, const core::Input& input) override {
+    Engine::perform(pid, input);
+    if (pid == this->coordinator_pid_ && !host_checker_.is_forked())
+      this->fail(rollback_checker_.see(this->topology_.site_of(pid), *this->newest_stats()));
+  }
 
   std::optional<Pid> spawn(Site site, const core::agent::Spawn& child) override {
     const std::optional<Pid> pid = Engine::spawn(site, child);
@@ -44,6 +55,9 @@ class CheckedHosts : public Engine {
 
   void on_output(Pid pid, core::Output& output) override {
     Engine::on_output(pid, output);
+    const auto* const line = std::get_if<core::Log>(&output);
+    if (line != nullptr && line->level == core::Level::Warning)
+      rollback_checker_.see_warning(line->text);
     auto* const send = std::get_if<core::Send>(&output);
     if (send == nullptr) return;
     this->fail(host_checker_.see_send(pid, send->message));
@@ -82,6 +96,7 @@ class CheckedHosts : public Engine {
 
   HostChecker host_checker_;
   HostFaults host_faults_;
+  RollbackChecker rollback_checker_;
 
  private:
   std::optional<Pid> killed_by_agent_;  // The latest one.

@@ -37,6 +37,7 @@ namespace lockstep {
 //  (14) An exact replica has the weights of the script alone. Only a merge, or a step that cannot
 //       be repeated, makes a replica inexact.
 //  (15) The run is hardly slower than its main worker alone. Only a FleetCheck tests this.
+//  (16) See the RollbackChecker.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 
 // Trains the learner's model, and checks only the promises about leaders.

@@ -21,9 +21,12 @@ Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file);
 
 // Draws a small run on up to seven hosts, with the faults of hosts.
 TestScenario draw_hosts(std::uint64_t seed);
+TestScenario draw_reboots(std::uint64_t seed);  // The same with add_reboots().
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.
 void add_hosts(TestScenario& scenario, Duration length);
+// Like add_hosts(), but the hosts reboot, often while the scripts of others still start.
+void add_reboots(TestScenario& scenario, Duration length);
 // Cuts all links between the hosts in `side` and the others.
 void partition(TestScenario& scenario, const std::vector<Site>& side, Time begin, Time end);
 std::string describe_hosts(const TestScenario& scenario);
@@ -34,6 +37,7 @@ namespace lockstep {
 
 Setup draw_setup(std::uint64_t seed);
 Setup draw_hosts(std::uint64_t seed);  // The run is small, and the faults hit whole hosts.
+Setup draw_reboots(std::uint64_t seed);
 // One of the two above, with merges or with exact steps that can be repeated, and with stalls on
 // all workers.
 Setup draw_rough(std::uint64_t seed);

@@ -61,9 +61,30 @@ void HostFaults::see_exit(Site site) {
   checker_.see_loss(site);
 }
 
+// A machine joins as a new host, which takes a majority. So the reboot waits a while until the run
+// can lose the host.
+void HostFaults::reboot(const HostFault& fault, Site machine) {
+  constexpr Duration kTryAgain = std::chrono::milliseconds(500);
+  if (hosts_.end()) return;
+  for (Site site = 0; site < scenario_.sites(); ++site) {
+    if (hosts_.first_site_of(site) != hosts_.first_site_of(machine) || !hosts_.runs(site) ||
+        !can_lose(site))
+      continue;
+    children_.note(site, cat("reboots for ", fixed(to_seconds(fault.length), 3), " s"));
+    going_.insert(site);
+    checker_.see_loss(site);
+    on_reboot(site, fault.length);
+    hosts_.switch_off(site);
+    return world_.plan(world_.now() + fault.length, [this, site] { hosts_.reboot(site); });
+  }
+  if (world_.now() < fault.at + fault.length)
+    world_.plan(world_.now() + kTryAgain, [this, &fault] { inject(fault); });
+}
+
 void HostFaults::inject(const HostFault& fault) {
   using enum HostFault::Kind;
   const Site site = fault.site.value_or(hosts_.leader().value_or(0));
+  if (fault.kind == Reboot) return reboot(fault, site);
   if (hosts_.end() || !hosts_.runs(site)) return;
   const auto ignore = [](const core::agent::Reply&) {};
   if (fault.kind == Save) return hosts_.ask({}, core::SaveNow{}, ignore);

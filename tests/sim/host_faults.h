@@ -1,5 +1,6 @@
 #pragma once
 
+#include <functional>
 #include <set>
 
 #include "paceline/sim/hosts.h"
@@ -22,9 +23,11 @@ class HostFaults {
 
   void plan();
   void see_exit(Site site);
+  std::function<void(Site, Duration length)> on_reboot;  // Called before the host goes off.
 
  private:
   void inject(const HostFault& fault);
+  void reboot(const HostFault& fault, Site machine);
   bool can_lose(Site site) const;
 
   World& world_;

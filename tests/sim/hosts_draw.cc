@@ -33,11 +33,40 @@ class HostsDrawer {
     fit_quorum();
   }
 
+  // With a slow start, a run may lose its last replica although most of its hosts are on.
+  void draw_reboots() {
+    const auto machines = static_cast<Site>(3 + rng_.below(3));
+    scenario_.hosts.assign(machines, {.link = LinkOptions{.latency = up_to(milliseconds(2))}});
+    scenario_.run.workers = machines;
+    draw_options();
+    core::agent::Options& agent = scenario_.agent;
+    agent.rejoin_timeout = scenario_.run.timeouts.rejoin = seconds(40);
+    scenario_.run.timeouts.start = seconds(120);
+    const Duration start = seconds(5) + up_to(seconds(35));
+    const bool goes_in_turn = !one_in(4);
+    Time at = start + up_to(length_ / 2);
+    for (std::uint64_t n = 0, count = machines + rng_.below(4); n < count; ++n) {
+      HostFault fault{.kind = HostFault::Kind::Reboot, .at = at};
+      fault.length = seconds(1) + up_to(one_in(8) ? seconds(60) : one_in(2) ? start : seconds(5));
+      if (!one_in(5)) fault.site = goes_in_turn ? static_cast<Site>(n % machines) : a_machine();
+      scenario_.host_faults.push_back(fault);
+      at += up_to(one_in(2) ? seconds(3) : fault.length + seconds(8));
+      for (Site machine = 0; machine < machines; ++machine) {
+        if (fault.site.value_or(machine) != machine) continue;
+        scenario_.hosts.push_back({.link = scenario_.hosts[machine].link, .reboot_of = machine});
+      }
+    }
+    scenario_.start_at.assign(scenario_.hosts.size(), start);
+    agent.min_machines = scenario_.run.quorum.machines = machines;
+    agent.join_timeout = scenario_.run.quorum.timeout = scenario_.hosts_calm_from() + seconds(120);
+  }
+
  private:
   bool one_in(std::uint64_t n) { return rng_.chance(1, n); }
   std::uint64_t some(std::uint64_t most) { return one_in(2) ? 0 : 1 + rng_.below(most); }
   Duration up_to(Duration most) { return Duration{rng_.between(0, most.count())}; }
   Site a_site() { return static_cast<Site>(rng_.below(scenario_.hosts.size())); }
+  Site a_machine() { return static_cast<Site>(rng_.below(scenario_.run.workers)); }
   // A fault often hits while the run recovers from the one before.
   Time a_time() {
     const Duration soon = one_in(2) ? milliseconds(100) : 2 * scenario_.agent.election_timeout;
@@ -137,18 +166,14 @@ class HostsDrawer {
   Time last_{};
 };
 
-}  // namespace
-
-void add_hosts(TestScenario& scenario, Duration length) { HostsDrawer(scenario, length).draw(); }
-
 // The policy and the optimizer are drawn as for one host. The model and the budget are tiny.
-TestScenario draw_hosts(std::uint64_t seed) {
+TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration least) {
   const TestScenario drawn = draw_sound_workers(seed);
   Rng rng = Rng(seed).stream("run on hosts");
   TestScenario scenario{
       {.seed = seed, .policy = drawn.policy, .run = drawn.run, .parameter_count = 12}};
-  const Duration length = seconds(5) + Duration{rng.between(0, Duration(seconds(20)).count())};
-  add_hosts(scenario, length);
+  const Duration length = least + Duration{rng.between(0, Duration(seconds(20)).count())};
+  add(scenario, length);
   scenario.limit = std::chrono::minutes(30);
   core::ps::CoordinatorOptions& run = scenario.run;
   const std::uint64_t steps = 8 + rng.below(25);  // For each worker, roughly.
@@ -171,6 +196,22 @@ TestScenario draw_hosts(std::uint64_t seed) {
     scenario.dataset_size = steps * script.positions / script.epochs;
   }
   run_as_script(scenario, std::move(script));
+  return scenario;
+}
+
+}  // namespace
+
+void add_hosts(TestScenario& scenario, Duration length) { HostsDrawer(scenario, length).draw(); }
+
+void add_reboots(TestScenario& scenario, Duration length) {
+  HostsDrawer(scenario, length).draw_reboots();
+}
+
+TestScenario draw_hosts(std::uint64_t seed) { return draw_run_on(add_hosts, seed, seconds(5)); }
+
+TestScenario draw_reboots(std::uint64_t seed) {
+  TestScenario scenario = draw_run_on(add_reboots, seed, seconds(40));
+  scenario.run.checkpoints.every = seconds(3 + seed % 8);
   return scenario;
 }
 

@@ -37,6 +37,7 @@ struct HostFault {
     Leave,      // Its agent gets SIGTERM.
     Remove,     // The owner expels it.
     Save,       // The owner asks for a checkpoint.
+    Reboot,     // It is switched off, and its machine joins again after `length`.
   };
   Kind kind = Kind::SwitchOff;
   std::optional<Site> site = {};  // Without it, the fault hits the host that leads then.

@@ -341,6 +341,7 @@ void Coordinator::advance() {
   if (progress.has_begun() && run_.options.budget > 0 && progress.batches() >= run_.options.budget)
     end({ExitCode::Ok, "the budget is trained"});
   if (progress.failure()) end(*progress.failure());
+  if (awaits_a_reboot()) return run_.liveness.restart_clock();
   if (run_.liveness.is_deserted() && !startup_.awaits_a_machine()) {
     const bool is_complete = training_ && training_->ends().is_complete;
     // The agent of a machine that is back may report its script's end before the worker has a link.
@@ -350,14 +351,26 @@ void Coordinator::advance() {
       return;
     }
     if (startup_.is_over() || run_.liveness.awaited().empty()) {
-      end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"}
-                      : deserted_stop(run_.stats, phases_));
+      Stop stop = deserted_stop(run_.stats, phases_);
+      stop.why += rejoin_.advice();
+      end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"} : stop);
     }
   }
   if (!shutdown_ || (training_ && (!startup_.is_over() || phases_.is_gathering()))) return;
   const auto stop =
       training_ ? shutdown_->advance(*training_) : shutdown_->advance_without_script();
   if (stop) finish(*stop);
+}
+
+// A machine that reboots cannot join a run that ends, or reach a later training of the script.
+bool Coordinator::awaits_a_reboot() {
+  if (!run_.liveness.is_deserted()) {
+    rejoin_.reset();
+    return false;
+  }
+  const bool has_trained = run_.progress.has_begun() || run_.options.history.term > 0;
+  const bool is_over = shutdown_ || (training_ && training_->ends().is_complete);
+  return has_trained && !is_over && phases_.current().training == 0 && rejoin_.holds(run_.out);
 }
 
 void Coordinator::on(const StopRequested& request) {

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/core/hang_detector.h"
+#include "paceline/core/rejoin_wait.h"
 #include "paceline/lockstep/coordinator/phases.h"
 #include "paceline/lockstep/coordinator/shutdown.h"
 #include "paceline/lockstep/coordinator/startup.h"
@@ -49,6 +50,7 @@ class Coordinator {
   Status admit(const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
   void advance();
+  bool awaits_a_reboot();
   void end(Stop reason);
   void finish(const Stop& stop);
   void end_if_stalled();
@@ -56,6 +58,7 @@ class Coordinator {
   RunState run_;
   Startup startup_{run_};
   Phases phases_{run_};
+  RejoinWait rejoin_{run_.options.timeouts, run_.machines};
   HangDetector hangs_{run_.options.timeouts.hang, run_.out, run_.metrics.for_alerts()};
   std::optional<protocol::Enroll> script_;  // As described by the first worker of this host.
   std::optional<Training> training_;        // Null until `script_` is known. One for each phase.

@@ -96,6 +96,7 @@ std::optional<std::uint32_t> Checkpointer::missing_server() const {
 
 void Checkpointer::write(Save::When when, Checkpoint checkpoint) {
   last_ = {out_.now(), checkpoint.in_units(checkpoint.samples), last_.collecting, last_.took};
+  newest_ = checkpoint.samples;
   ++writing_;
   out_.emit(Save{when, std::move(checkpoint)});
 }
@@ -107,6 +108,7 @@ void Checkpointer::written(const Saved& saved, bool is_periodic) {
   last_.took = last_.collecting + (out_.now() - last_.at);
   if (saved.problem.empty()) {
     ++stats_.checkpoints.written;
+    if (!is_writing()) stats_.checkpoints.newest = newest_;
   } else {
     out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
   }

@@ -66,6 +66,7 @@ class Checkpointer {
   std::optional<Collection> collection_;
   std::uint64_t number_ = 0;
   std::uint32_t writing_ = 0;  // checkpoints
+  std::uint64_t newest_ = 0;   // Checkpoint::samples of the last write.
   Last last_;
 };
 

@@ -267,7 +267,7 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
     failures_.explain(failure);
   }
   try_start();
-  if (!roster_.all_ended()) return;
+  if (!roster_.all_ended() || (training_ && roster_.machines().may_regain_workers())) return;
   const Failure* const known = failures_.last_of_a_worker();
   const Failure& named = known != nullptr ? *known : failure;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});

@@ -28,6 +28,8 @@ Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
   resize(options.machines.empty() ? options.workers : 0);
   const Checkpoint* const checkpoint = options.history.resume.get();
   stats_.version = checkpoint ? checkpoint->version : 0;
+  stats_.checkpoints.newest = checkpoint ? checkpoint->samples : 0;
+  stats_.checkpoints.awaits_beyond.reset();
   stats_.samples.applied = checkpoint ? checkpoint->in_units(checkpoint->samples) : 0;
   stats_.samples.skipped = checkpoint ? checkpoint->in_units(checkpoint->samples_skipped) : 0;
   if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;

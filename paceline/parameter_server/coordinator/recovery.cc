@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/failures.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -232,20 +233,24 @@ void Recovery::plan_superstep() {
 }
 
 void Recovery::count_lost_samples(bool are_servers_new) {
-  if (!options_.history.before) return;
+  const RunHistory& history = options_.history;
+  const SampleCounts before = history.before ? history.before->samples : SampleCounts{};
   const auto lost = [](std::uint64_t then, std::uint64_t now) {
     return then - std::min(then, now);
   };
   TrainedAgain& again = metrics_.stats().samples.again;
+  const std::uint64_t reached = history.reached > 0 ? history.reached : before.applied;
+  const std::uint64_t applied = state_.ledger.applied_units();
+  const std::uint64_t dropped = lost(reached, applied);
   (are_servers_new ? again.server : again.coordinator) +=
-      lost(options_.history.before->samples.leased,
-           state_.ledger.in_units(state_.ledger.leased_count())) +
-      lost(options_.history.before->samples.applied, state_.ledger.applied_units());
+      lost(before.leased, state_.ledger.in_units(state_.ledger.leased_count())) + dropped;
   // Servers also become new before the first step, when they spread over the first machines.
-  if (!are_servers_new || options_.history.before->samples.applied == 0) return;
-  out_.log(Level::Warning,
-           cat("the run goes on after ", state_.ledger.applied_units(), " ", options_.unit(), ". ",
-               again.server, " are trained again since the servers are new"));
+  if (!are_servers_new || reached == 0) return;
+  const std::string unit = cat(" ", options_.unit());
+  out_.log(Level::Warning, dropped == 0
+                               ? cat("the run goes on after ", applied, unit, ", with new servers")
+                               : going_back(cat(applied, unit), cat("at least ", dropped, unit),
+                                            "a server is lost, and no newer model is left"));
   const auto is_server = [](const Failure& failure) { return failure.node.role == Role::Server; };
   const auto has_state = [](const auto& config) {
     return config.name != "sgd" || config.momentum > 0;

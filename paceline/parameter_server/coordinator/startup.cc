@@ -78,6 +78,7 @@ void Startup::left(WorkerId worker) {
 }
 
 Startup::Outcome Startup::advance() {
+  if (awaits_checkpoint()) return Waiting{};
   if (!roster_.all_initialised()) return Waiting{};
   if (recovery_.awaits_workers() && out_.now() - waits_since_ < kRejoin) {
     return Waiting{};
@@ -87,6 +88,18 @@ Startup::Outcome Startup::advance() {
   if (!are_enough && (roster_.awaited_count() > 0 || ready == 0)) return Waiting{};
   if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
   return begin();
+}
+
+// New servers must not begin with an older model than another machine has on its disk. The agent
+// fetches that checkpoint for the next coordinator, or gives up on it.
+bool Startup::awaits_checkpoint() {
+  const Checkpoint* const own = options_.history.resume.get();
+  const std::uint64_t samples = own != nullptr ? own->samples : 0;
+  const bool are_servers_new =
+      has_examined_servers_ && (own != nullptr || !recovery_.have_servers_trained());
+  const bool awaits = are_servers_new && roster_.machines().has_newer_checkpoint(samples);
+  metrics_.stats().checkpoints.awaits_beyond = awaits ? std::optional(samples) : std::nullopt;
+  return awaits;
 }
 
 std::optional<Startup::Outcome> Startup::await_quorum() {
@@ -149,7 +162,13 @@ Stop Startup::give_up() const {
 }
 
 Startup::Outcome Startup::tick(bool is_stopping) {
-  if (options_.history.term == 0 && roster_.machines().present_workers().empty()) {
+  const bool has_no_workers = roster_.machines().present_workers().empty();
+  const bool may_rejoin = options_.history.term > 0 && has_no_workers && !is_stopping;
+  if ((may_rejoin && rejoin_.holds(out_)) || awaits_checkpoint()) {
+    waits_since_ = out_.now();
+    reminder_ = Reminder(out_.now(), kUsualStart);
+  }
+  if (options_.history.term == 0 && has_no_workers) {
     start();
     if (std::optional<Stop> stop = quorum_.await_workers(out_)) return *stop;
   }

@@ -4,6 +4,7 @@
 #include <variant>
 
 #include "paceline/core/quorum.h"
+#include "paceline/core/rejoin_wait.h"
 #include "paceline/parameter_server/coordinator/membership/admission.h"
 #include "paceline/parameter_server/coordinator/membership/failure_log.h"
 #include "paceline/parameter_server/coordinator/recovery.h"
@@ -14,7 +15,7 @@ namespace paceline::core::ps {
 // run's state, and hands the state over.
 //
 // Invariant: it gives a state or a reason to stop within options.timeouts.start of each wait. The
-// wait for other machines has the limits of options.quorum.
+// wait for other machines has the limits of options.quorum, or options.timeouts.rejoin.
 class Startup {
  public:
   struct Parts {
@@ -52,6 +53,7 @@ class Startup {
 
  private:
   std::optional<Outcome> await_quorum();  // Null: the machines are there.
+  bool awaits_checkpoint();
   Outcome begin();
   void regroup(CodeGroup group);
   void stop_awaiting_other_hosts();
@@ -66,6 +68,7 @@ class Startup {
   FailureLog& failures_;
   Recovery recovery_;
   Quorum quorum_{options_.quorum, roster_.machines()};
+  RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   bool has_examined_servers_ = false;
   Time waits_since_{};
   Reminder reminder_;

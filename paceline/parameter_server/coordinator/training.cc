@@ -433,9 +433,14 @@ void Training::tick(ExitCode failure) {
     feed(sync::Left{id});
     recall_drained();
   }
+  if (roster_.count() > 0) rejoin_.reset();
+  if (roster_.count() == 0 && rejoin_.holds(out_)) {
+    last_ready_at_ = now;
+    return;
+  }
   if (const Duration alone = now - roster_.empty_since();
       roster_.count() == 0 && alone > options_.timeouts.workers) {
-    end({failure, cat("no worker is left since ", seconds_text(alone))});
+    end({failure, cat("no worker is left since ", seconds_text(alone), rejoin_.advice())});
   }
   watch_the_quarantine(failure);
   if (now - last_ready_at_ > options_.timeouts.workers + options_.timeouts.start) {

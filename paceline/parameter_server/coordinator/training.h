@@ -7,6 +7,7 @@
 #include <optional>
 #include <string>
 
+#include "paceline/core/rejoin_wait.h"
 #include "paceline/parameter_server/coordinator/checkpointer.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
@@ -134,6 +135,7 @@ class Training {
   PushTracker pushes_;
   UpdateRule update_rule_{options_, roster_, ledger_, metrics_.stats()};
   Quarantine quarantine_;
+  RejoinWait rejoin_{options_.timeouts, roster_.machines()};
 
   std::deque<Event> events_;  // The first one is being decided.
   std::map<WorkerId, Time>

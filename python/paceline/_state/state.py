@@ -386,7 +386,7 @@ def _is_attribute_state(owner: object, name: str, value: Any) -> bool:
     if name in (_OF_OPTIMIZERS if isinstance(owner, Optimizer) else _OF_MODULES):
         return False
     if type(value) is bool:  # An average notes its first update in a flag. The flags of optimizers describe their machines.
-        return not isinstance(owner, Optimizer) and name not in _MACHINE_OPTIONS
+        return not isinstance(owner, Optimizer) and name not in MACHINE_OPTIONS
     if type(value) is dict and all(isinstance(key, str) for key in value):
         value = list(value.values())
     if type(value) is list:

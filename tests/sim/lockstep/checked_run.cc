@@ -178,7 +178,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
 
   void perform(Pid pid, const core::Input& input) override {
     if (records_[pid].script) see_input(pid, input);
-    Run::perform(pid, input);
+    CheckedHosts::perform(pid, input);
   }
 
   void see_input(Pid pid, const core::Input& input) {

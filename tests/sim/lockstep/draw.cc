@@ -58,6 +58,25 @@ class SetupDrawer {
     return std::move(setup_);
   }
 
+  Setup draw_with_reboots() {
+    draw_program();
+    Program& program = setup_.program;
+    program.padding = 0;
+    program.validation = std::min<Duration>(program.validation, seconds(2));
+    draw_options();
+    setup_.run.checkpoints.every = seconds(2) + up_to(seconds(10));
+    length_ = seconds(60) + up_to(seconds(120));
+    TestScenario& cluster = setup_.cluster;
+    add_reboots(cluster, length_ / 3);
+    setup_.run.timeouts = cluster.run.timeouts;
+    setup_.run.quorum = cluster.run.quorum;
+    const double step = to_seconds(length_) / static_cast<double>(program.steps);
+    for (std::uint32_t w = 0; w < cluster.run.workers; ++w)
+      cluster.speeds.push_back({.step = from_seconds(std::min(step * scale(0.7, 2), 10.0))});
+    draw_audits();
+    return std::move(setup_);
+  }
+
   Setup draw_rough() {
     Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
     if (setup.run.code.empty()) setup.run.local_steps = 1;
@@ -308,6 +327,10 @@ Setup draw_setup(std::uint64_t seed) {
 
 Setup draw_hosts(std::uint64_t seed) {
   return with_transport(SetupDrawer(seed).draw_with_hosts(), seed);
+}
+
+Setup draw_reboots(std::uint64_t seed) {
+  return with_transport(SetupDrawer(seed).draw_with_reboots(), seed);
 }
 
 Setup draw_rough(std::uint64_t seed) {

@@ -12,7 +12,8 @@ bool loses_all_workers(const TestScenario& cluster) {
   for (Site site = 0; site < cluster.hosts.size(); ++site) {
     const auto ends_it = [&](const HostFault& fault) {
       using enum HostFault::Kind;
-      return fault.site == site && fault.kind != Pause && fault.kind != Save;
+      return fault.site == site && fault.kind != Pause && fault.kind != Save &&
+             fault.kind != Reboot;
     };
     if (cluster.hosts[site].workers > 0 && std::ranges::none_of(cluster.host_faults, ends_it))
       return false;

@@ -96,6 +96,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       processes_[pid].cached =
           std::make_unique<core::ps::CachedModel>(info.tensors, info.dataset_size, info.inputs);
     }
+    if (spawn.node.index < test_.start_at.size() && !test_.hosts.empty())
+      pause(pid, test_.start_at[spawn.node.index]);
     boot(pid);
     return pid;
   }
@@ -188,7 +190,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       const Fault* const hang = processes_[pid].hang;
       return hang != nullptr ? hit(pid, *hang) : fail("a healthy worker is interrupted");
     }
-    Cluster::perform(pid, input);
+    CheckedHosts::perform(pid, input);
     // The input may have brought the lease that a script waits for.
     if (is_alive(pid) && processes_[pid].is_blocked && !script_blocks(pid)) unblock(pid);
   }

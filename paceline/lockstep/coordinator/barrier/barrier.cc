@@ -2,9 +2,11 @@
 
 #include <algorithm>
 #include <string>
+#include <utility>
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/core/failures.h"
 
 namespace paceline::core::lockstep {
 
@@ -32,7 +34,8 @@ void Barrier::update(BarrierView& view) const {
   if (view.stage == BarrierView::Stage::Replica)
     best = find_best_replica(run_.roster, job_.plan, snapshots_.replica());
   view.copies = {best && snapshots_.covers(best->position), snapshots_.is_fetching(),
-                 replication_.transfers.find_spare(best ? count_of(best->position.trained) : 0)};
+                 replication_.transfers.find_spare(best ? count_of(best->position.trained) : 0),
+                 run_.machines.has_newer_checkpoint(best ? best->position.step : 0)};
   if (view.stage < BarrierView::Stage::Main) return;
   view.sync_step = sync_step();
   view.main_needs = sync_points_.need(best->position, is_epoch_over(view));
@@ -117,6 +120,8 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
       return members_.recall(action.workers);
     case Kind::FetchSpare:
       return replication_.transfers.recover(view.copies.spare);
+    case Kind::AwaitDisk:
+      return run_.metrics.await_checkpoint(view.best ? view.best->position.step : 0);
     case Kind::Restart:
       return restart(action.workers);
     case Kind::Revive:
@@ -146,6 +151,8 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
 void Barrier::accept(BarrierView& view) {
   const BestReplica& best = *view.best;
   replication_.transfers.recover(std::nullopt);
+  run_.metrics.await_checkpoint(std::nullopt);
+  announce_loss(best);
   // The best replica counts as healthy from now on, because the run has no better one.
   if (best.worker) members_.heal(*best.worker);
   run_.move_to(best.position);
@@ -153,6 +160,23 @@ void Barrier::accept(BarrierView& view) {
   replication_.journal.move_to(id_of(best.position));
   view.loop = find_loop(view);
   view.stage = BarrierView::Stage::Departures;
+}
+
+// A new coordinator knows the progress of the last one only up to its last second. So it also warns
+// if it sees no loss, but must go on from a copy.
+void Barrier::announce_loss(const BestReplica& best) {
+  const std::uint64_t dropped = run_.progress.dropped_by(best.position);
+  const bool is_estimate = !std::exchange(has_accepted_, true) && !run_.progress.has_begun() &&
+                           run_.options.history.reached > 0;
+  if (dropped <= 1 && !(is_estimate && !best.worker)) return;
+  const bool has_garbage = std::ranges::any_of(run_.roster.present(), [&](WorkerId id) {
+    return run_.roster.at(id).health >= Health::Corrupt;
+  });
+  const char* const why =
+      has_garbage ? "the newer weights are garbage" : "the workers with newer weights are lost";
+  const std::string steps =
+      dropped <= 1 ? "any later steps" : cat(is_estimate ? "at least " : "", dropped, " steps");
+  run_.out.log(Level::Warning, going_back(cat("step ", best.position.step), steps, why));
 }
 
 // After its training the main script may change its model, or crash, so the run usually takes a
@@ -182,6 +206,7 @@ void Barrier::complete(const BestReplica& best) {
 
 // These scripts cannot go back to their first epoch.
 void Barrier::restart(const std::set<WorkerId>& workers) {
+  run_.metrics.await_checkpoint(std::nullopt);
   if (run_.liveness.await_lost_machine()) return;
   const std::string loss = "all workers that trained were lost before the first checkpoint";
   if (!job_.script.phase.is_first())

@@ -43,6 +43,7 @@ class Barrier {
   bool perform(const BarrierAction& action, BarrierView& view);
   void conclude(const BarrierAction& action, const BarrierView& view);
   void accept(BarrierView& view);
+  void announce_loss(const BestReplica& best);
   bool outlasts_main_script(const BestReplica& best) const;
   void complete(const BestReplica& best);
   void restart(const std::set<WorkerId>& workers);
@@ -62,6 +63,7 @@ class Barrier {
   SyncPoints sync_points_{run_, job_};
   ScriptEnds ends_;
   std::set<WorkerId> awaited_;  // The workers at which the last pass has stopped.
+  bool has_accepted_ = false;   // It has chosen a replica before.
 };
 
 }  // namespace paceline::core::lockstep

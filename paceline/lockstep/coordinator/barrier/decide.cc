@@ -36,6 +36,9 @@ BarrierAction choose_replica(const BarrierView& view) {
   const std::set<WorkerId> stragglers = away(view.roster);
   if ((!is_current || is_corrupt) && !stragglers.empty()) return {Next::Recall, stragglers};
   if (view.copies.spare) return {Next::FetchSpare};
+  // A new coordinator may not know how far the run has come.
+  if (view.copies.is_disk_better && (!is_current || !view.progress.has_begun()))
+    return {Next::AwaitDisk};
   if (best) return {Next::Accept};
   const std::vector<WorkerId> all = view.roster.present();
   const auto is_idle = [&](WorkerId id) { return view.roster.at(id).is_idle(); };

@@ -43,6 +43,7 @@ struct BarrierView {
     bool has_best = false;  // The coordinator's snapshot has seen as much as the best replica.
     bool is_fetching = false;
     std::optional<WorkerId> spare = {};  // The keeper of a spare that is better still.
+    bool is_disk_better = false;  // Another machine has a checkpoint beyond the best replica.
   };
   struct Followers {
     std::set<WorkerId> possible = {};  // Workers that could catch up while the others train.
@@ -72,6 +73,7 @@ struct BarrierAction {
     Wait,        // The barrier waits for these workers.
     Recall,      // The run needs these stragglers.
     FetchSpare,  // The coordinator fetches the spare that this worker keeps.
+    AwaitDisk,   // The agent fetches another machine's checkpoint, or gives up on it.
     Restart,     // No replica is left, so these scripts begin anew.
     Revive,      // No worker that can train has the best replica, so this one gets it.
     ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.

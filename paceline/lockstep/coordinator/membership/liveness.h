@@ -38,6 +38,7 @@ class Liveness {
   bool is_deserted() const;  // No worker is there, and none comes back.
   // Returns the last time at which the workers could train, or the main script was busy.
   Time deserted_since() const { return last_present_; }
+  void restart_clock() { last_present_ = now(); }  // of deserted_since()
 
   void update(const Machines::Change& change);  // The workers that are gone are removed already.
   void enroll(WorkerId worker, std::uint64_t process_id);

@@ -140,6 +140,7 @@ void Snapshots::write(Save::When when) {
 void Snapshots::written(const Saved& saved) {
   if (writing_ > 0) --writing_;
   run_.metrics.count_checkpoint(saved, is_final_);
+  if (saved.problem.empty() && !is_writing()) run_.metrics.set_newest_checkpoint(written_.step);
   if (!is_final_) written_.took = run_.out.now() - written_.began;
 }
 

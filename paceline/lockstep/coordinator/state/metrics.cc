@@ -17,6 +17,8 @@ Metrics::Metrics(const RunHistory& history, Outbox& out)
   stats_.phase = Phase::Starting;
   stats_.training = false;
   stats_.model.saved.reset();
+  stats_.checkpoints.newest = history.resume ? history.resume->samples : 0;
+  stats_.checkpoints.awaits_beyond.reset();
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
   if (!stats_.split) {
     stats_.split.emplace();

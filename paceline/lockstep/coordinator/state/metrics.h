@@ -39,6 +39,10 @@ class Metrics {
   void set_layers(std::vector<LayerStats> layers) { stats_.model.layers = std::move(layers); }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
   void count_checkpoint(const Saved& saved, bool is_final);
+  void set_newest_checkpoint(std::uint64_t step) { stats_.checkpoints.newest = step; }
+  void await_checkpoint(std::optional<std::uint64_t> beyond) {
+    stats_.checkpoints.awaits_beyond = beyond;
+  }
   void write_line();  // Adds a line to metrics.jsonl.
 
   // ---- the verdict

@@ -6,7 +6,7 @@
 namespace paceline::core::lockstep {
 
 Progress::Progress(Metrics& metrics, const RunHistory& history)
-    : metrics_(metrics), round_(first_incarnation(history.term)) {
+    : metrics_(metrics), round_(first_incarnation(history.term)), reached_(history.reached) {
   if (history.before) inherited_at_ = history.before->now;
 }
 
@@ -33,12 +33,16 @@ void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
   failure_.reset();
 }
 
+std::uint64_t Progress::dropped_by(const protocol::Position& position) const {
+  return failure_ ? 0 : reached_ - std::min(reached_, count_of(position.trained) / units_);
+}
+
 void Progress::move_to(const protocol::Position& position, Time now) {
   const std::uint64_t batches = count_of(position.trained) / units_;
   if (batches > batches_) advanced_ = now;
-  if (batches < batches_ && has_begun_ && !failure_) metrics_.count_lost(batches_ - batches);
+  metrics_.count_lost(dropped_by(position));
   step_ = position.step;
-  batches_ = batches;
+  reached_ = batches_ = batches;
   metrics_.set_position(step_, batches_);
 }
 

@@ -41,6 +41,8 @@ class Progress {
   Time advanced() const { return advanced_; }                          // End of the latest step.
   double seconds() const { return to_seconds(advanced_ - started_); }  // of new_batches()
   const std::optional<Stop>& failure() const { return failure_; }      // Why the run must end.
+  // Returns the batches that the run loses if it goes on from there.
+  std::uint64_t dropped_by(const protocol::Position& position) const;
 
   void begin(Time now);
   void begin_phase(std::uint64_t step, std::uint64_t units);
@@ -60,6 +62,7 @@ class Progress {
   Metrics& metrics_;
   std::uint64_t round_;  // Number of the newest round. It is unique among all coordinators.
   bool has_begun_ = false;
+  std::uint64_t reached_;  // `batches_`, or until the first move those of an earlier coordinator.
   std::uint64_t units_ = metrics_.stats().split->units;
   std::uint64_t step_ = metrics_.stats().version;
   std::uint64_t batches_ = metrics_.stats().samples.applied;

@@ -27,6 +27,7 @@ from paceline._launch.ssh.workspace import has_main_worker
 from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
+_REJOIN_SECONDS = 1800  # A rented host may need long to reboot.
 _PR_SET_PDEATHSIG = 1
 _KEPT_LETTERS = 8  # Start of a token that stays when it expires (paceline/cluster/planner.cc).
 
@@ -131,7 +132,8 @@ def token_for_hosts(folder: Path, first: str) -> str:
 
 def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
     """The run gets this process's signals, and dies with it. It counts a Ctrl+C once if it arrives twice."""
-    words = ["run", f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *request.options, *request.script]
+    defaults = [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", f"--set=cluster.rejoin_timeout={_REJOIN_SECONDS}"]
+    words = ["run", *defaults, *request.options, *request.script]
     prctl = ctypes.CDLL(None).prctl
     first = subprocess.Popen(
         [environment.program(), *words],

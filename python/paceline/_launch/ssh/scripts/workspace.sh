@@ -134,13 +134,26 @@ remove_files() {
 
 # ---- during the run ----
 
+# Shows `paceline join` the checkpoints from before a reboot, so that it offers them to the run.
+link_earlier_checkpoints() {
+  for entry in "$result"/earlier/*; do
+    [ -e "$entry/latest/follows" ] || continue
+    other=$result/runs/others/${entry##*/}
+    mkdir -p "$other"
+    cp -p "$entry"/latest/{config.toml,follows} "$other"
+    ln -s "$entry"/latest/{checkpoints,cached-model} "$other"
+  done
+}
+
 # start TOKEN EXPORTS COMMAND...: the command inherits both locks, and outlives the connection. It reads the token from its input.
 # shellcheck disable=SC2016  # The inner bash expands the variables.
 start() {
   flock -w 10 9; exec 8<>../../lock; flock -s 8
   mkdir -p "$result/earlier"
   is_current || { collect_outputs; list >inputs; echo "$run" >current.new; sync inputs current.new; mv current.new current; }
+  rm -rf "$result/runs/others"
   [ ! -e "$result/runs" ] || mv "$result/runs" "$(mktemp -u "$result/earlier/XXXXXX")"
+  link_earlier_checkpoints
   rm -f code; cd work
   token=$1 exports=$2; shift 2
   printf '%s\n' "$token" | (

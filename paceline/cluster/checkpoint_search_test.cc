@@ -1,0 +1,125 @@
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/core/machines.h"
+#include "tests/fixtures/cluster/testing.h"
+
+namespace paceline::core::agent::checkpoint_search_test {
+
+using namespace std::chrono_literals;
+using testing::ElementsAre;
+using testing::HasSubstr;
+using testing::IsEmpty;
+using testing::Not;
+
+// The first host has written a checkpoint of step 133, and is switched off. The new leader's
+// coordinator has no replica.
+class CheckpointSearchTest : public testing::Test {
+ protected:
+  CheckpointSearchTest() {
+    rig_.trains = true;
+    rig_.stats.samples.applied = 140;
+    rig_.stats.checkpoints.newest = 133;
+    rig_.run(3s);
+    rig_.hosts[0].is_off = true;
+    rig_.stats = {.checkpoints = {.awaits_beyond = 0}};
+    rig_.run(10s);
+    leader_ = rig_.map(1).leader;
+  }
+  HostId reboot() {
+    Offer offer = Rig::offer("0");
+    offer.key = "another key";
+    offer.checkpoint = 133;
+    return rig_.join(leader_, offer);
+  }
+  Rig::Node& leader() { return rig_.hosts[leader_]; }
+  const CoordinatorStart& start() { return rig_.find(leader_, kCoordinator)->spawn.coordinator; }
+  bool holds_the_coordinator() {
+    return Machines(rig_.map(leader_).machines(leader_), 0).has_newer_checkpoint(0);
+  }
+
+  Rig rig_{{.is_script = true, .engine = Engine::Lockstep}, 3};
+  HostId leader_ = 0;
+};
+
+TEST_F(CheckpointSearchTest, TakesTheCheckpointOfAMachineThatHasRebooted) {
+  EXPECT_THAT(leader().screen, HasSubstr("waits up to 60 s for host0"));
+  const HostId back = reboot();
+  rig_.run(1s);
+  EXPECT_THAT(leader().fetches, ElementsAre(back));
+  const std::uint64_t term = start().term;
+  rig_.give(leader_, CheckpointFetched{back, 133});
+  rig_.run(1s);
+  EXPECT_EQ(start().term, term + 1);
+  EXPECT_EQ(start().reached, 140U);
+  EXPECT_FALSE(holds_the_coordinator());
+}
+
+TEST_F(CheckpointSearchTest, WaitsALimitedTime) {
+  rig_.run(45s);
+  EXPECT_TRUE(holds_the_coordinator());
+  rig_.run(15s);
+  EXPECT_FALSE(holds_the_coordinator());
+  EXPECT_THAT(leader().screen, HasSubstr("without the checkpoint of host0"));
+}
+
+TEST_F(CheckpointSearchTest, TriesAgainAfterABrokenLinkButNotAfterDamage) {
+  const HostId back = reboot();
+  rig_.run(1s);
+  rig_.give(leader_, CheckpointFetched{back, fail(Code::Unavailable, "it does not answer")});
+  rig_.run(5s);
+  EXPECT_THAT(leader().fetches, ElementsAre(back, back));
+  rig_.give(leader_, CheckpointFetched{back, fail(Code::Corruption, "it is damaged")});
+  rig_.run(5s);
+  EXPECT_FALSE(holds_the_coordinator());
+  EXPECT_THAT(leader().screen, HasSubstr("it is damaged"));
+}
+
+TEST_F(CheckpointSearchTest, AStopEndsTheWaitAndNamesTheMachine) {
+  rig_.ask(leader_, StopRun{"the owner"});
+  rig_.run(1s);
+  EXPECT_FALSE(holds_the_coordinator());
+  EXPECT_THAT(leader().screen, HasSubstr("host0 (at0) has a newer checkpoint"));
+}
+
+TEST(CheckpointSearch, TakesNothingFromAnUntrustedMachine) {
+  Rig rig({.is_script = true, .engine = Engine::Lockstep, .trusts_all = false});
+  Offer offer = Rig::offer("rented");
+  offer.checkpoint = 1000;
+  rig.join(0, offer);
+  rig.trains = true;
+  rig.stats.checkpoints.awaits_beyond = 0;
+  rig.run(5s);
+  EXPECT_THAT(rig.hosts[0].fetches, IsEmpty());
+  EXPECT_FALSE(Machines(rig.map(0).machines(0), 0).has_newer_checkpoint(0));
+}
+
+TEST(RestartedHost, CountsAsLostBeforeItsMachineJoinsAgain) {
+  for (const bool has_address : {true, false}) {
+    Rig rig({.is_script = true, .engine = Engine::Lockstep}, 2);
+    Offer offer = Rig::offer("2");
+    if (!has_address) offer.address.clear();
+    const HostId old = rig.join(0, offer);
+    rig.run(2s);
+    rig.hosts[old].is_off = true;
+    rig.run(4s);
+    rig.hosts[0].screen.clear();
+    offer.key = "another key";
+    rig.join(0, offer);
+    rig.run(30s);
+    EXPECT_TRUE(rig.map(0).find(old)->has_restarted);
+    EXPECT_THAT(rig.hosts[0].screen,
+                testing::ContainsRegex("host2.* has restarted\nhost2.* joins"));
+    EXPECT_THAT(rig.hosts[0].screen, Not(HasSubstr("does not answer")));
+  }
+}
+
+TEST(RestartedHost, IsNoMachineThatOnlyHasTheSameName) {
+  Rig rig({.is_script = true, .engine = Engine::Lockstep});
+  const HostId first = rig.join(0, Offer{.name = "clone", .key = "one", .workers = 1});
+  rig.run(5s);
+  rig.join(0, Offer{.name = "clone", .key = "two", .workers = 1});
+  EXPECT_EQ(rig.map(0).find(first)->presence, Presence::Active);
+}
+
+}  // namespace paceline::core::agent::checkpoint_search_test
