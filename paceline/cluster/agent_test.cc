@@ -70,6 +70,89 @@ TEST(AgentTest, OnlyASecondCtrlCEndsARunAtOnce) {
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
 }
 
+// Returns a run whose coordinator has saved and ended after this signal.
+Rig stopped_by(const Signalled& signal, std::uint32_t hosts = 1) {
+  Rig rig = training(hosts);
+  rig.give(0, signal);
+  rig.end(0, kCoordinator, to_int(signal.exit_code));
+  return rig;
+}
+
+TEST(AgentTest, AfterCtrlCTheMainScriptTakesAsLongAsItNeeds) {
+  for (const int code : {0, 130}) {
+    Rig rig = stopped_by(kCtrlC);
+    rig.run(2h);
+    EXPECT_EQ(exit_of(rig, 0), std::nullopt);
+    EXPECT_THAT(rig.hosts[0].screen, HasSubstr("waiting for the main script to end. Ctrl+C"));
+    rig.end(0, worker(0), code);
+    EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
+    EXPECT_EQ(rig.hosts[0].exit->is_script_cut_short, code != 0);
+  }
+}
+
+TEST(AgentTest, ASecondCtrlCEndsTheWaitForTheMainScript) {
+  Rig rig = stopped_by(kCtrlC);
+  rig.run(5s);
+  rig.give(0, kCtrlC);
+  ASSERT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
+  EXPECT_EQ(rig.hosts[0].exit->grace, 0s);
+  EXPECT_TRUE(rig.hosts[0].exit->is_script_cut_short);
+}
+
+TEST(AgentTest, SigtermGivesTheMainScriptADeadlineAndNeverEndsItAtOnce) {
+  const Signalled sigterm{ExitCode::Terminated, "SIGTERM"};
+  for (const Signalled& first : {kCtrlC, sigterm}) {
+    Rig rig = stopped_by(first);
+    rig.give(0, sigterm);
+    rig.run(kScript.save_timeout - 1s);
+    rig.give(0, sigterm);
+    EXPECT_EQ(exit_of(rig, 0), std::nullopt);
+    rig.run(2s);
+    EXPECT_EQ(exit_of(rig, 0), first.exit_code);
+  }
+}
+
+TEST(AgentTest, AnotherHostWaitsForItsMainScriptUnlessTheEndIsForced) {
+  for (const bool is_forced : {false, true}) {
+    Rig rig = training(2);
+    for (const std::uint32_t rank : {0U, 1U}) rig.end(0, worker(rank), 143);
+    ASSERT_EQ(rig.map(0).main_worker, 2U);
+    rig.give(0, kCtrlC);
+    rig.run(1s);
+    is_forced ? rig.give(0, kCtrlC) : rig.end(0, kCoordinator, 130);
+    rig.give(1, Signalled{ExitCode::Terminated, "a scheduler signals all nodes"});
+    rig.run(60s);
+    EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
+    EXPECT_EQ(exit_of(rig, 1).has_value(), is_forced);
+  }
+}
+
+TEST(AgentTest, ARunFailsIfItsMainWorkerIsLostAfterTheOthersHaveLeftTheirLoop) {
+  Rig rig = training(3, {.is_script = true, .engine = Engine::Lockstep});
+  rig.hosts[0].is_off = true;
+  rig.run(6s);
+  const HostId leader = rig.map(1).leader;
+  rig.say(leader, worker(2 * leader), ScriptEnded{});
+  rig.end(leader, worker(2 * leader), 0);
+  rig.say(leader, kCoordinator, ModelSaved{true, "/there"});
+  rig.end(leader, kCoordinator, 0);
+  for (const HostId id : {1U, 2U}) {
+    ASSERT_EQ(exit_of(rig, id), ExitCode::Failed);
+    EXPECT_TRUE(rig.hosts[id].exit->is_script_cut_short);
+    EXPECT_THAT(rig.hosts[id].exit->error->what, HasSubstr("the main worker was lost"));
+  }
+}
+
+TEST(AgentTest, AHostWhoseScriptsHaveEndedDoesNotEndWellWithoutTheMainScript) {
+  Rig rig = training(2, {.is_script = true, .engine = Engine::Lockstep});
+  for (const std::uint32_t rank : {2U, 3U}) rig.end(1, worker(rank), 0);
+  rig.hosts[0].is_off = true;
+  rig.run(30s);
+  ASSERT_EQ(exit_of(rig, 1), std::nullopt);
+  rig.end(1, kCoordinator, 0);
+  EXPECT_EQ(exit_of(rig, 1), ExitCode::Failed);
+}
+
 TEST(AgentTest, ALostShardRollsBackUntilTheBudgetIsUsedUp) {
   Options options = kScript;
   options.restarts = 1;
@@ -98,6 +181,7 @@ TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
   EXPECT_EQ(told<TakeOver>(rig.find(1, server_node(0))).size(), 1U);
   EXPECT_EQ(rig.find(1, worker(2))->spawn.child, script);
 
+  rig.say(leader, worker(2 * leader), ActsAsMain{});
   rig.say(leader, worker(2 * leader), ScriptEnded{});
   ASSERT_TRUE(rig.map(leader).stopping);
   rig.end(leader, worker(2 * leader), 0);
@@ -162,9 +246,12 @@ TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
   rig.give(0, kCtrlC);
   ASSERT_TRUE(rig.map(leader).stopping);
   rig.say(leader, kCoordinator, Stop{ExitCode::Interrupted, "Ctrl+C"});
+  rig.say(leader, kCoordinator, ModelSaved{false, "/there"});
   rig.end(leader, kCoordinator, 130);
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
+  EXPECT_THAT(rig.hosts[0].exit->remote_model, HasSubstr(cat("/there on host", leader)));
   EXPECT_EQ(exit_of(rig, 3 - leader), ExitCode::Ok);
+  EXPECT_THAT(rig.hosts[3 - leader].screen, HasSubstr("the run has stopped: Ctrl+C"));
 }
 
 TEST(AgentTest, AHostLeavesWhenItsWorkersAreLostButNotWhenTheyAreDismissed) {
@@ -192,8 +279,9 @@ TEST(AgentTest, CtrlCWorksWithoutALeader) {
   for (const HostId id : {0U, 1U}) rig.give(id, kCtrlC);
   rig.run(10s);
   for (const HostId id : {0U, 1U}) {
-    EXPECT_EQ(exit_of(rig, id), ExitCode::Interrupted);
     EXPECT_TRUE(told<StopRequested>(rig.find(id, worker(2 * id))).at(0).saves_cache);
+    rig.end(id, worker(2 * id), 130);
+    EXPECT_EQ(exit_of(rig, id), ExitCode::Interrupted);
   }
 }
 
@@ -277,6 +365,10 @@ TEST(AgentTest, CtrlCEndsEveryHostWhateverHasHappened) {
       for (int s = 0; !rig.hosts[id].is_off && !exit_of(rig, id); ++s) {
         rig.run(1s);
         for (HostId each = 0; each < count; ++each) {
+          for (const std::uint32_t rank : {2 * each, 2 * each + 1}) {
+            const Rig::Process* const script = rig.find(each, worker(rank));
+            if (script && !told<StopRequested>(script).empty()) rig.end(each, worker(rank), 130);
+          }
           const Rig::Process* const coordinator = rig.find(each, kCoordinator);
           if (coordinator == nullptr || told<StopRequested>(coordinator).empty()) continue;
           rig.say(each, kCoordinator, Stop{ExitCode::Interrupted});

@@ -24,6 +24,7 @@ struct Notes {
   void operator()(const HandsOver&) const { child.hands_over = true; }
   void operator()(const WorkerRefused& refused) const { child.refusal = refused; }
   void operator()(const ScriptEnded& ended) const { child.script_end = ended.exit_code; }
+  void operator()(const ActsAsMain&) const { child.acts_as_main = child.is_main; }
   void operator()(const OutOfMemory& lack) const {
     child.out_of_memory = std::max(child.out_of_memory.value_or(0), lack.samples);
   }
@@ -65,7 +66,8 @@ void Children::spawn(Spawn spawn, Life life) {
                            .life = life,
                            .since = turn_.now,
                            .heard = turn_.now,
-                           .is_main = spawn.is_main};
+                           .is_main = spawn.is_main,
+                           .acts_as_main = spawn.is_main};
   turn_.emit(std::move(spawn));
 }
 

@@ -90,6 +90,7 @@ struct RunEnd {
   ExitCode exit_code = ExitCode::Ok;
   std::string why;
   std::string model_folder = {};  // On the leader's host. Empty until the model is saved.
+  bool is_forced = false;         // No host waits for its script.
   bool operator==(const RunEnd&) const = default;
 };
 

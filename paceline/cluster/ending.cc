@@ -13,6 +13,7 @@ namespace {
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
 constexpr Duration kScriptGrace = std::chrono::seconds(10);       // Time for a worker to leave.
 constexpr Duration kWritingCache = std::chrono::minutes(2);  // The same if it writes its model.
+constexpr Duration kQuietWait = std::chrono::seconds(2);     // Time in which most scripts exit.
 
 }  // namespace
 
@@ -24,7 +25,10 @@ void Ending::take(const Signalled& signalled) {
   const bool is_owner = parts_.self == kFirstHost || consensus_.is_leader();
   const bool is_asked = signal_ || (is_owner && stopping && is_stop_request(stopping->exit_code));
   // A second Ctrl+C ends the agent at once. A repeated SIGTERM of a service manager does not.
-  if (is_asked && signalled.exit_code != ExitCode::Interrupted) return;
+  if (signalled.exit_code != ExitCode::Interrupted) {
+    terminated_ = terminated_.value_or(now);
+    if (is_asked || (close_ && close_->awaits_handler())) return;
+  }
   if (signal_ && now - signalled_ <= kSameSignal) return;
   if (!signal_) signal_ = is_asked ? *stopping : RunEnd{signalled.exit_code, signalled.why};
   signalled_ = now;
@@ -40,6 +44,8 @@ void Ending::force_exit() {
   }
   has_told_the_others();
   close_->exit.grace = {};
+  if (close_->exit.exit_code == ExitCode::Ok && workers_.main_script() != nullptr)
+    close_->exit.exit_code = signal_->exit_code;
   exit();
 }
 
@@ -56,11 +62,9 @@ void Ending::advance() {
   if (!close_ && !leave_) consider_leaving();
   if (!close_ && leave_) leave();
   if (!close_ || !has_told_the_others()) return;
-  if (close_->awaits_cache) {
-    if (workers_.have_stopped() || parts_.turn.has_come(close_->since + kWritingCache)) exit();
-  } else if (!workers_.is_main_script_finishing()) {
-    exit();  // Until then the main script may have work, such as uploading the model.
-  }
+  const bool awaits_cache = close_->awaits_cache && !workers_.have_stopped() &&
+                            !parts_.turn.has_come(close_->since + kWritingCache);
+  if (!awaits_cache && !awaits_main_script()) exit();
 }
 
 // ---- without a leader ----
@@ -106,11 +110,16 @@ void Ending::watch_leader() {
 
 void Ending::give_up(Exit exit, const std::string& why) {
   parts_.children.dismiss(kCoordinator);
-  workers_.tell_all(StopRequested{.exit_code = exit.exit_code, .why = why, .saves_cache = true});
+  StopRequested stop{.exit_code = exit.exit_code, .why = why, .saves_cache = true};
+  if (signal_) stop.run_exit_code = exit.exit_code;  // The main script's handler then runs.
+  workers_.tell_all(stop);
   exit.why_no_model = "the other machines could not be reached";
   exit.has_led = consensus_.committed().leader == parts_.self;
   exit.grace = kScriptGrace;
-  close_ = {.exit = std::move(exit), .since = parts_.turn.now, .awaits_cache = true};
+  close_ = {.exit = std::move(exit),
+            .since = parts_.turn.now,
+            .end = signal_.value_or(RunEnd{}),
+            .awaits_cache = true};
 }
 
 // ---- leaving a run that goes on ----
@@ -133,10 +142,12 @@ void Ending::consider_leaving() {
   const std::optional<ExitCode> outcome = workers_.outcome();
   // After the run has dismissed its workers, it may still save and evaluate for a long time.
   if (!outcome || workers_.heard_end()) return idle_since_.reset();
+  // The exit code 0 would hide that the run may have lost its main script.
+  const bool misses_main = alone_since_ || !map.host_of(worker_node({map.main_worker}));
+  if (outcome == ExitCode::Ok && parts_.options.is_script && misses_main) return;
   // The main script usually ends at about the same time, and may need this host's shards.
   idle_since_ = idle_since_.value_or(turn.now);
-  const bool is_main = map.host_of(worker_node({map.main_worker})) == parts_.self;
-  const bool waits = outcome == ExitCode::Ok || is_main;
+  const bool waits = outcome == ExitCode::Ok || has_main_worker();
   if (waits && !turn.has_come(*idle_since_ + kScriptGrace)) return;
   turn.notify(
       outcome == ExitCode::Ok
@@ -175,9 +186,11 @@ void Ending::leave() {
   // An expelled host may not hear that the map without its vote is committed.
   const Host* const voter = (is_out ? consensus_.latest() : map).find(parts_.self);
   if (voter != nullptr && voter->votes && !is_late) return;
-  close_ = {{.exit_code = leave_->exit_code,
-             .why_no_model = "the run goes on without this machine",
-             .grace = kScriptGrace}};
+  close_ = {.exit = {.exit_code = leave_->exit_code,
+                     .why_no_model = "the run goes on without this machine",
+                     .grace = kScriptGrace},
+            .since = turn.now,
+            .end = signal_.value_or(RunEnd{})};
 }
 
 // ---- the end of the run ----
@@ -185,34 +198,34 @@ void Ending::leave() {
 void Ending::take(const Termination& termination) {
   if (close_) return;
   parts_.children.dismiss(kCoordinator);
-  close({.exit = termination.exit, .to_announce = termination.end}, termination.end);
+  close({.exit = termination.exit, .end = termination.end, .announces = true});
 }
 
 void Ending::follow_end(const RunEnd& end) {
   Exit exit = follower_exit(consensus_.latest(), parts_.self, end);
+  const bool is_stopped = is_stop_request(end.exit_code);
   if (parts_.self == kFirstHost) {
-    parts_.turn.notify(
-        cat("the run has ended on ", name_of(consensus_.latest(), consensus_.latest().leader)));
+    parts_.turn.notify(cat("the run has ", is_stopped ? "stopped" : "ended", " on ",
+                           name_of(consensus_.latest(), consensus_.latest().leader)));
   } else if (signal_ || (leave_ && leave_->exit_code != ExitCode::Ok)) {
     exit.exit_code = signal_ ? signal_->exit_code : leave_->exit_code;
     exit.error.reset();
   } else if (!exit.error) {
-    parts_.turn.notify("the run has ended");
+    parts_.turn.notify(is_stopped ? cat("the run has stopped: ", end.why) : "the run has ended");
   }
   if (const ClusterMap& map = consensus_.latest(); !end.model_folder.empty())
     parts_.turn.notify(
         cat("the model is on ", name_of(map, map.leader), ", in ", end.model_folder));
-  close({.exit = std::move(exit)}, end);
+  close({.exit = std::move(exit), .end = end});
 }
 
 // The coordinator's last message may never arrive, so the workers also hear from their agent how
 // the run has ended. A script acts on that, after Ctrl+C for example.
-void Ending::close(Close close, const RunEnd& end) {
-  const ClusterMap& map = consensus_.latest();
-  close.exit.has_finished =
-      end.exit_code == ExitCode::Ok && map.host_of(worker_node({map.main_worker})) == parts_.self;
+void Ending::close(Close close) {
+  close.exit.has_finished = close.end.exit_code == ExitCode::Ok && has_main_worker();
   close.since = parts_.turn.now;
   close_ = std::move(close);
+  const RunEnd& end = close_->end;
   for (const NodeId node : parts_.children.nodes()) {
     StopRequested stop{ExitCode::Ok, end.why};
     if (node.role == Role::Worker) stop.run_exit_code = end.exit_code;
@@ -222,10 +235,10 @@ void Ending::close(Close close, const RunEnd& end) {
 
 // A host that misses the end would wait for hours, or take over a run that is finished.
 bool Ending::has_told_the_others() {
-  if (!close_->to_announce || !consensus_.is_leader()) return true;
+  if (!close_->announces || !consensus_.is_leader()) return true;
   if (!consensus_.latest().ended && consensus_.may_propose()) {
     ClusterMap map = consensus_.committed();
-    map.ended = close_->to_announce;
+    map.ended = close_->end;
     consensus_.propose(parts_.turn.now, std::move(map));
   }
   const ClusterMap& map = consensus_.latest();
@@ -234,6 +247,44 @@ bool Ending::has_told_the_others() {
   };
   return (map.ended && std::ranges::all_of(map.hosts, knows)) ||
          parts_.turn.has_come(close_->since + parts_.options.election_timeout);
+}
+
+// The main script may have work left, such as a last evaluation or the upload of its model.
+bool Ending::awaits_main_script() {
+  Turn& turn = parts_.turn;
+  const Child* const script = workers_.main_script();
+  if (script == nullptr) return false;
+  if (!close_->awaits_handler()) return script->script_end.has_value();
+  // A worker answers the stop at once. Otherwise its script still starts, and has nothing to save.
+  if (!script->stop && !script->script_end)
+    return consensus_.latest().stage != Stage::New && !turn.has_come(close_->since + kScriptGrace);
+  // Unless somebody has pressed Ctrl+C, nobody may be there to end a script that hangs.
+  const bool has_deadline = terminated_ || close_->end.exit_code != ExitCode::Interrupted;
+  const Duration limit = parts_.options.save_timeout;
+  const Time since = std::max(close_->since, terminated_.value_or(close_->since));
+  if (has_deadline && turn.has_come(since + limit)) return false;
+  if (turn.has_come(close_->since + kQuietWait) && !std::exchange(close_->has_said_waiting, true)) {
+    turn.notify(
+        cat("waiting for the main script to end",
+            has_deadline ? cat(", for up to ", to_seconds(limit), " s (run.save_timeout)") : "",
+            ". Ctrl+C now kills it"));
+  }
+  return true;
+}
+
+// After a stop request, only the main script's own host sees whether that script has ended well.
+bool Ending::is_script_cut_short() const {
+  const ClusterMap& map = consensus_.latest();
+  if (!parts_.options.is_script || map.stage == Stage::New) return false;
+  if (workers_.late_failure()) return true;
+  if (map.stopping && map.stopping->exit_code == ExitCode::Ok) return false;
+  if (!is_stop_request(close_->end.exit_code)) return is_failure(close_->end.exit_code);
+  return has_main_worker() && !workers_.has_main_script_ended_well();
+}
+
+bool Ending::has_main_worker() const {
+  const ClusterMap& map = consensus_.latest();
+  return map.host_of(worker_node({map.main_worker})) == parts_.self;
 }
 
 void Ending::exit() {
@@ -245,6 +296,7 @@ void Ending::exit() {
   }
   // A signal may have cut the script's last work short.
   if (exit.exit_code != ExitCode::Ok || signal_) exit.has_finished = false;
+  exit.is_script_cut_short = is_script_cut_short();
   has_exited_ = true;
   parts_.turn.emit(std::move(exit));
 }

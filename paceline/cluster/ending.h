@@ -16,7 +16,8 @@ namespace paceline::core::agent {
 // may leave a run that goes on, or it may have waited too long for a leader.
 //
 // Invariants:
-//   (1) after a signal every wait has a deadline, and a second Ctrl+C ends the agent at once;
+//   (1) after a signal every wait has a deadline, and a second Ctrl+C ends the agent at once. The
+//       exception is the main script after Ctrl+C, which takes as long as it would alone;
 //   (2) a host that leaves first hands over its shards, the lead and its vote;
 //   (3) a host that gives up on the others first saves its cached model.
 class Ending {
@@ -42,8 +43,13 @@ class Ending {
   struct Close {
     Exit exit;
     Time since{};
-    std::optional<RunEnd> to_announce = {};  // The end that the other hosts must learn of.
+    RunEnd end = {};         // The end as this host's scripts see it.
+    bool announces = false;  // The other hosts must learn of the end.
     bool awaits_cache = false;
+    bool has_said_waiting = false;
+
+    // The main script may run its handler for Ctrl+C or SIGTERM.
+    bool awaits_handler() const { return is_stop_request(end.exit_code) && !end.is_forced; }
   };
 
   void force_exit();
@@ -54,8 +60,11 @@ class Ending {
   void leave();
   void give_up(Exit exit, const std::string& why);
   void follow_end(const RunEnd& end);
-  void close(Close close, const RunEnd& end);
+  void close(Close close);
   bool has_told_the_others();
+  bool awaits_main_script();
+  bool is_script_cut_short() const;
+  bool has_main_worker() const;
   void exit();
 
   Parts parts_;
@@ -63,6 +72,7 @@ class Ending {
   Workers& workers_;
   std::optional<RunEnd> signal_;
   Time signalled_{};
+  std::optional<Time> terminated_;   // Time of the first signal other than Ctrl+C.
   std::optional<Time> alone_since_;  // Start of the time without a leader.
   bool has_said_alone_ = false;
   std::optional<Time> idle_since_;  // Start of the time without local workers.

@@ -165,6 +165,13 @@ void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
   reports.forget_all_but(map);
 }
 
+bool is_main_worker_lost(const ClusterMap& map, const Reports& reports) {
+  const NodeId main = worker_node({map.main_worker});
+  const std::optional<HostId> host = map.host_of(main);
+  const WorkerReport* const report = host ? reports.of_worker(*host, main) : nullptr;
+  return !host || (report != nullptr && report->state == WorkerReport::State::Gone);
+}
+
 void choose_main_worker(ClusterMap& map, const Reports& reports) {
   const auto is_usable = [&](const Host& host, std::uint32_t rank) {
     const WorkerReport* const report = reports.of_worker(host.id, worker_node({rank}));

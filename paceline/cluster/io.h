@@ -47,13 +47,16 @@ struct WorkerRefused {
 struct ScriptEnded {
   ExitCode exit_code = ExitCode::Ok;
 };
+// A script that has become the main one goes on from its training loop in that role. Without this
+// event, it may have passed `if paceline.is_main(): save()` as an ordinary worker.
+struct ActsAsMain {};
 // A script has run out of memory. The size of its pass is in samples, or 0 if unknown.
 struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
 using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, Replicated,
-                           HandsOver, WorkerRefused, ScriptEnded, OutOfMemory>;
+                           HandsOver, WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory>;
 
 // ---- what people and new hosts ask ----
 
@@ -180,6 +183,8 @@ struct Exit {
   Duration grace{};
   bool revokes_final = false;  // The main script has failed after the run took it for complete.
   bool has_finished = false;   // The run has ended well, and so has its main script on this host.
+  bool is_script_cut_short = false;  // The main script did not reach its end.
+  std::string remote_model = {};     // "FOLDER on NAME", if another host has saved the last model.
 };
 
 using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit, FetchCheckpoint>;

@@ -208,7 +208,11 @@ void Planner::watch_coordinator(ClusterMap& map) {
                   .death = death_of(*child->ended),
                   .has_given_up = child->stop && successor == Successor::None};
   if (!child->has_ended_well() && !lost_server_ && recover(map, loss, needs_generation)) return;
-  termination_ = termination_after(map, *child, lost_server_, options);
+  // A coordinator whose workers are all gone ends well if it has the result of the training.
+  const bool misses_script =
+      options.is_script && !map.stopping && is_main_worker_lost(map, reports_);
+  termination_ = termination_after(map, misses_script ? end_without_main_script() : map.stopping,
+                                   *child, lost_server_, options);
 }
 
 // If the coordinator is lost, a new one reads the run's state from the servers or the workers. If a

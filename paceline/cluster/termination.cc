@@ -10,7 +10,7 @@ namespace paceline::core::agent {
 namespace {
 
 constexpr Duration kEndGrace = std::chrono::seconds(2);
-// After Ctrl+C a script may have something to save, as without Paceline.
+// Time for the scripts to clean up. Ending gives the main script more.
 constexpr Duration kLastWork = std::chrono::seconds(10);
 
 Code code_of(int exit_code) {
@@ -33,20 +33,23 @@ Termination make_termination(const ClusterMap& map, RunEnd end, std::string why_
 
 }  // namespace
 
-Termination termination_after(const ClusterMap& map, const Child& coordinator,
-                              const std::optional<Loss>& lost_server, const Options& options) {
+Termination termination_after(const ClusterMap& map, const std::optional<RunEnd>& stopping,
+                              const Child& coordinator, const std::optional<Loss>& lost_server,
+                              const Options& options) {
   const ChildEnded& ended = *coordinator.ended;
-  const bool is_asked = map.stopping && is_stop_request(map.stopping->exit_code);
+  const bool is_asked = stopping && is_stop_request(stopping->exit_code);
   const bool is_final = coordinator.saved && coordinator.saved->is_complete && ended.signal != 0;
   RunEnd end{ExitCode::Ok, coordinator.stop ? coordinator.stop->why : "the run has ended"};
   std::optional<Error> error;
   std::optional<NodeId> culprit;
-  if (coordinator.has_ended_well() || (is_final && !is_asked)) {
-    // A stop request that comes after the last step changes nothing.
+  const bool is_complete = coordinator.has_ended_well() || (is_final && !is_asked);
+  if (is_complete) {
+    // A stop request that comes after the last step changes nothing, but a script's failure does.
+    if (stopping && is_failure(stopping->exit_code)) error = {Code::Unavailable, stopping->why};
   } else if (ended.exit_code == to_int(ExitCode::Terminated)) {
     end.exit_code = ExitCode::Terminated;
   } else if (is_asked) {
-    end = *map.stopping;
+    end = *stopping;
   } else if (lost_server && ended.exit_code == to_int(ExitCode::Failed)) {
     culprit = lost_server->node;
     error = lost_on_this_host(*culprit, lost_server->death.cause);
@@ -65,6 +68,7 @@ Termination termination_after(const ClusterMap& map, const Child& coordinator,
       make_termination(map, std::move(end),
                        lost_server ? "a server is lost with its part of it"
                                    : "the coordinator ended before it was saved");
+  termination.exit.revokes_final = is_complete && error;
   termination.exit.error = std::move(error);
   termination.exit.culprit = culprit;
   termination.exit.grace = options.is_script && is_asked ? kLastWork : kEndGrace;
@@ -81,6 +85,7 @@ Termination failure_termination(const ClusterMap& map, Error error, std::optiona
 
 Termination forced_termination(const ClusterMap& map, const RunEnd& end) {
   Termination termination = make_termination(map, end, "the run was ended before it was saved");
+  termination.end.is_forced = true;
   if (is_failure(end.exit_code)) termination.exit.error = {code_of(to_int(end.exit_code)), end.why};
   return termination;
 }
@@ -93,6 +98,10 @@ Exit follower_exit(const ClusterMap& map, HostId self, const RunEnd& end) {
     exit.error = {Code::Unavailable, cat("the run has failed: ", end.why)};
   }
   if (self == kFirstHost) exit.exit_code = end.exit_code;
+  if (map.leader != self && (!end.model_folder.empty() || end.exit_code == ExitCode::Ok)) {
+    exit.remote_model = cat(end.model_folder.empty() ? "the run's folder" : end.model_folder,
+                            " on ", name_of(map, map.leader));
+  }
   return exit;
 }
 

@@ -14,9 +14,11 @@ struct Termination {
   Exit exit;
 };
 
-// The coordinator has ended, and none follows. `lost_server` is the loss that has made it fail.
-Termination termination_after(const ClusterMap& map, const Child& coordinator,
-                              const std::optional<Loss>& lost_server, const Options& options);
+// The coordinator has ended, and none follows. `stopping` is the run's reason to stop, of which the
+// coordinator may not have heard. `lost_server` is the loss that has made it fail.
+Termination termination_after(const ClusterMap& map, const std::optional<RunEnd>& stopping,
+                              const Child& coordinator, const std::optional<Loss>& lost_server,
+                              const Options& options);
 
 // The run ends at once, without saving.
 Termination failure_termination(const ClusterMap& map, Error error,

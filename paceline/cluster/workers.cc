@@ -15,7 +15,16 @@ bool has_left(const Child& child) { return child.ended->exit_code == to_int(Exit
 
 bool must_start_anew(const Child& child) { return child.refusal && !child.refusal->is_for_good; }
 
+RunEnd end_of_healthy_script(const Child& child) {
+  return child.acts_as_main ? RunEnd{ExitCode::Ok, "the script has ended"}
+                            : end_without_main_script();
+}
+
 }  // namespace
+
+RunEnd end_without_main_script() {
+  return {ExitCode::Failed, "the main worker was lost after the last step"};
+}
 
 void Workers::match(const ClusterMap& map, bool leads, bool may_start) {
   const Host* const host = map.find(parts_.self);
@@ -44,6 +53,7 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
       on_exit(map, slot, *child, may_start);
       parts_.children.dismiss(node);
     } else if (std::exchange(child->is_main, spawn.is_main) != spawn.is_main) {
+      child->acts_as_main = false;
       parts_.children.tell(node, MainChanged{spawn.is_main});
     }
   }
@@ -68,8 +78,8 @@ void Workers::listen(Slot& slot, const Child& child) {
   slot.is_refused |= child.refusal.has_value();
   if (!is_main_script(child) || !child.script_end || child.out_of_memory || child.refusal) return;
   const bool is_ok = child.script_end == ExitCode::Ok;
-  script_end_ = {node,
-                 {*child.script_end, is_ok ? "the script has ended" : "the script has failed"}};
+  script_end_ = {node, is_ok ? end_of_healthy_script(child)
+                             : RunEnd{*child.script_end, "the script has failed"}};
 }
 
 // Decides what follows from the end of a process.
@@ -103,7 +113,7 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
     if (map.stage != Stage::New || must_start_anew(child)) return false;
     end.why = cat("the run has refused the script: ", child.refusal->why);
   } else if (child.has_ended_well()) {
-    end = {ExitCode::Ok, "the script has ended"};
+    end = end_of_healthy_script(child);
   } else if (slot.report.state == WorkerState::Gone && child.ended->signal == 0 &&
              !has_left(child)) {
     end.why = cat("the script has failed with exit code ", child.ended->exit_code);
@@ -191,9 +201,12 @@ std::optional<ExitCode> Workers::outcome() const {
   return is_refused ? ExitCode::Failed : code;
 }
 
-bool Workers::is_main_script_finishing() const {
-  const Child* const child = script_end_ ? parts_.children.living(script_end_->node) : nullptr;
-  return child != nullptr && child->script_end;
+const Child* Workers::main_script() const {
+  for (const auto& [node, slot] : slots_) {
+    const Child* const child = parts_.children.living(node);
+    if (child != nullptr && is_main_script(*child)) return child;
+  }
+  return nullptr;
 }
 
 }  // namespace paceline::core::agent

@@ -9,6 +9,9 @@
 
 namespace paceline::core::agent {
 
+// The run's end if the main script is lost, and no other script can do its last work.
+RunEnd end_without_main_script();
+
 // Workers supervises this host's workers, and the evaluator while this host leads. It restarts them
 // without asking the leader, and notes how the main script ends.
 //
@@ -29,8 +32,10 @@ class Workers {
   bool have_stopped() const;  // No worker takes part in the run any more.
   // Once no worker will run again, this returns the exit code that their ends call for.
   std::optional<ExitCode> outcome() const;
-  // The main script makes no more steps, but its process still runs.
-  bool is_main_script_finishing() const;
+  const Child* main_script() const;  // Null unless it runs on this host now.
+  bool has_main_script_ended_well() const {
+    return script_end_ && script_end_->end.exit_code == ExitCode::Ok;
+  }
   // The main script has failed after its training.
   const std::optional<std::string>& late_failure() const { return late_failure_; }
   // A coordinator has told a worker that the run is over.

@@ -8,6 +8,7 @@
 #include <span>
 #include <utility>
 
+#include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/console/page.h"
@@ -223,20 +224,33 @@ Status write_results(const Hosting& hosting, const HostResult& result,
   return ok;
 }
 
-// `prefix` stands before the path of a model that is saved.
-std::string where_the_model_is(const HostResult& result, std::string_view prefix) {
-  const store::SavedFiles& saved = result.saved;
+// Returns the words that follow the model's path. They are empty if nothing is left to do.
+std::string resume_advice(const Hosting& hosting, const HostResult& result) {
+  if (result.exit_code == ExitCode::Ok || result.saved.is_complete) return {};
+  // A later training may use results of the earlier ones, which no checkpoint has (ADR 21).
+  const report::Json start = parse_json_or_null(result.stats.start, kLocalJson);
+  if (report::whole_number(report::field(start, "phase"), "training") > 0)
+    return "; a run cannot be resumed after the script's first training";
+  // `--on` fetches the model next, and gives its own advice.
+  if (!result.remote_model.empty())
+    return hosting.invitation_file.empty() ? "; --resume on that machine goes on from there" : "";
   const store::RunFolder folder = folder_of_the_model(result);
   std::error_code error;
   const bool is_latest =
       std::filesystem::equivalent(store::RunSpec{}.run.dir + "/latest", folder.path, error);
-  const std::string resume =
-      cat("; --resume ", is_latest ? "latest" : launch::quoted(folder.path.string()),
-          " goes on from there");
-  if (!saved.model.empty()) {
-    return cat(prefix, (folder.checkpoints() / saved.model).string(),
-               saved.is_complete ? "" : resume);
-  }
+  return cat("; --resume ", is_latest ? "latest" : launch::quoted(folder.path.string()),
+             " goes on from there");
+}
+
+// `prefix` stands before the path of a model that is saved.
+std::string where_the_model_is(const Hosting& hosting, const HostResult& result,
+                               std::string_view prefix) {
+  const store::SavedFiles& saved = result.saved;
+  const store::RunFolder folder = folder_of_the_model(result);
+  const std::string resume = resume_advice(hosting, result);
+  if (!result.remote_model.empty()) return cat(prefix, result.remote_model, resume);
+  if (!saved.model.empty())
+    return cat(prefix, (folder.checkpoints() / saved.model).string(), resume);
   const std::string problem = cat("Paceline did not save the last model: ", saved.problem);
   if (saved.older.empty()) return problem;
   return cat(problem, "; an earlier one is in ", (folder.checkpoints() / saved.older).string(),
@@ -266,7 +280,14 @@ void name_saved_folders(const store::RunFolder& folder) {
   }
   if (names.empty()) return;
   const auto newest = std::span(names).last(std::min(names.size(), kMaxNames));
-  notify(cat("the script has saved on ", os::host_name(), ", most recently in ", join(newest)));
+  notify(cat("the script has saved on ", runtime::machine_name(), ", most recently in ",
+             join(newest)));
+}
+
+void say_trouble(const HostResult& result) {
+  if (result.is_script_cut_short)
+    notify("the main script did not reach its end, so its files may be missing");
+  if (result.error) notify(to_string(*result.error));
 }
 
 // Standard output belongs to the script.
@@ -276,7 +297,7 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
   if (result.setup_seconds && result.stats.phase < core::Phase::Finishing && has_ended_well)
     return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.setup_seconds) {
-    std::string model = where_the_model_is(result, "");
+    std::string model = where_the_model_is(hosting, result, "");
     if (result.saved.is_complete && !result.saved.model.empty())
       model += "; if your script saves its own model, use that one";
     const auto main_host = remote_main_host(result.folder);
@@ -287,23 +308,23 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
          report::outcome_lines(config, result.stats, model, result.status, room))
       notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
-    notify(cat("no steps were left; ", where_the_model_is(result, "the model is in ")));
+    notify(cat("no steps were left; ", where_the_model_is(hosting, result, "the model is in ")));
   } else if (has_ended_well) {
     notify(
         "the script did not train through Paceline: does it reach its training? A plain loop must "
         "use the loader of paceline.prepare(model, optimizer, loader)");
   }
-  if (result.error) notify(to_string(*result.error));
+  say_trouble(result);
 }
 
-void say_result_of_model(const HostResult& result, const report::Json& summary, bool json,
-                         bool has_report) {
+void say_result_of_model(const Hosting& hosting, const HostResult& result,
+                         const report::Json& summary, bool has_report) {
   if (!std::isfinite(result.stats.train_loss)) {
     notify("the loss is not finite: training has diverged; a smaller optimizer.lr may help");
   }
   if (result.error) {
-    report_error(*result.error, json);
-  } else if (json) {
+    report_error(*result.error, hosting.json);
+  } else if (hosting.json) {
     print_json(summary);
   } else {
     print(report::brief_text(summary,
@@ -311,21 +332,18 @@ void say_result_of_model(const HostResult& result, const report::Json& summary, 
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
-  if (!result.error || result.setup_seconds) notify(where_the_model_is(result, "the model is in "));
+  if (!result.error || result.setup_seconds)
+    notify(where_the_model_is(hosting, result, "the model is in "));
 }
 
 void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {
-  if (!result.has_led) {
-    if (result.error) notify(to_string(*result.error));
-    return;
-  }
+  if (!result.has_led) return say_trouble(result);
   const report::Json summary = summary_of(hosting.config, result);
   monitor.set_summary(summary);
   const Status written = write_results(hosting, result, summary);
   if (!written) notify(to_string(written.error()));
-  hosting.config.is_script()
-      ? say_result_of_script(hosting, result)
-      : say_result_of_model(result, summary, hosting.json, written.has_value());
+  hosting.config.is_script() ? say_result_of_script(hosting, result)
+                             : say_result_of_model(hosting, result, summary, written.has_value());
 }
 
 // A scheduler never restarts a process that has exited with 0. So that code must mean that the

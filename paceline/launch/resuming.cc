@@ -12,7 +12,7 @@
 #include "paceline/launch/environment.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/rendezvous.h"
-#include "paceline/os/machine.h"
+#include "paceline/runtime/control.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::launch {
@@ -56,7 +56,7 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
   if (saved) {
     const store::RunFolder folder{saved->run.resume};
     election.resume = saved->run.resume;
-    own = {{"machine", os::host_name()},
+    own = {{"machine", runtime::machine_name()},
            {"id", saved->run.id},
            {"run", store::name_of_run(folder)},
            {"progress", progress_in(folder)}};
@@ -76,8 +76,8 @@ Election elect_first_process(const RunArgs& args, const JobScheduler& scheduler)
     election.rank = first;
   } else if (scheduler.rank == first) {
     election.rank = 0;
-    notify(cat(os::host_name(), " begins the run, because it has the newest checkpoint, in ",
-               election.resume));
+    notify(cat(runtime::machine_name(),
+               " begins the run, because it has the newest checkpoint, in ", election.resume));
   }
   return election;
 }

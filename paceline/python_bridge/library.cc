@@ -80,6 +80,10 @@ class Member {
     if (!drains_.exchange(true)) news_.add(runtime::drain_request());
   }
   void report(const protocol::ScriptTiming& timing) { news_.add(timing); }
+  // The script goes on from its training loop.
+  void go_on() {
+    if (runtime::take_promotion()) news_.add(core::agent::ActsAsMain{});
+  }
   // The run ends with its main script, whose worker answers until the model is saved.
   script::Exchange::Answer finish(bool has_failed) {
     if (!std::exchange(has_finished_, true)) {
@@ -133,6 +137,7 @@ int paceline_policy_next(std::uint64_t until, std::uint64_t* batch) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
   protocol::Range positions{batch[0], batch[1]};
   const script::Exchange::Answer answer = member->exchange().next(until, positions);
+  member->go_on();
   batch[0] = positions.begin;
   batch[1] = positions.count;
   return static_cast<int>(answer);

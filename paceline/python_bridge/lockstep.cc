@@ -225,6 +225,12 @@ class SharedWorker {
     use_locked([](Worker& worker) { worker.loop().abort_step(); });
   }
 
+  // The script goes on from its training loop with this action, which the function returns.
+  Action go_on(Action action) {
+    if (runtime::take_promotion()) process_.send(core::agent::ActsAsMain{});
+    return action;
+  }
+
   // The agent stops the run when it hears this from the main worker. So the worker must know of
   // the end before the agent does.
   Action finish(bool is_sound, bool has_failed) PACELINE_EXCLUDES(mutex_) {
@@ -488,8 +494,8 @@ void paceline_lockstep_end_lap(double seconds, double age) { shared->end_lap(sec
 
 int paceline_lockstep_next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
   const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
-  return static_cast<int>(shared->await(
-      Action::Over, [&](Worker& worker) { return worker.loop().next(epoch, until, sync_step); }));
+  return static_cast<int>(shared->go_on(shared->await(
+      Action::Over, [&](Worker& worker) { return worker.loop().next(epoch, until, sync_step); })));
 }
 
 int paceline_lockstep_flush() {
@@ -500,6 +506,8 @@ int paceline_lockstep_flush() {
 
 int paceline_lockstep_linger(int is_sound) {
   const Watchdog::Scope alive(Watchdog::Kind::Computing);
+  if (paceline::runtime::is_main_script() == true)
+    return static_cast<int>(shared->go_on(Action::Return));
   return static_cast<int>(shared->await(
       Action::Over, [&](Worker& worker) { return worker.loop().linger(is_sound != 0); }));
 }

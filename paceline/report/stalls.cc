@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <vector>
 
+#include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 
 namespace paceline::report {
@@ -30,7 +31,8 @@ Json stall_json(const core::Stall& stall) {
 }
 
 Json lateness_json(const core::WorkerStats& worker) {
-  return {{"stalls", worker.late.stalls},
+  return {{"machine", or_null(worker.machine)},
+          {"stalls", worker.late.stalls},
           {"late_seconds", to_seconds(worker.late.away)},
           {"cost_seconds", to_seconds(worker.late.cost)},
           {"replayed_steps", worker.late.replayed_steps},
@@ -45,10 +47,15 @@ std::string stalls_text(const Json& training) {
     for (const Json& worker : workers) sum += number(worker, name).value_or(0);
     return sum;
   };
+  const bool has_one_machine = std::ranges::all_of(workers, [&](const Json& worker) {
+    return field(worker, "machine") == field(workers.front(), "machine");
+  });
   const auto ranks_with = [&](const char* name) {
     std::vector<std::string> ranks;
     for (std::size_t rank = 0; rank < workers.size(); ++rank) {
-      if (number(workers[rank], name) > 0) ranks.push_back(cat(rank));
+      const std::string machine = has_one_machine ? "" : printable(text(workers[rank], "machine"));
+      if (number(workers[rank], name) > 0)
+        ranks.push_back(cat(rank, machine.empty() ? "" : " on ", machine));
     }
     return ranks;
   };

@@ -268,6 +268,8 @@ TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
   EXPECT_THAT(remark_lines(training()),
               testing::ElementsAre("workers 1 and 2 were late 3 times, for 6.0 s in all; worker 0 "
                                    "took over, which held up the run for 1.3 s"));
+  stats.workers[1].machine = "gpubox";
+  EXPECT_THAT(remark_lines(training()).at(0), testing::StartsWith("workers 1 on gpubox and 2 "));
   stats.workers.clear();
   stats.split = {.differences = {{"loop_counter", "it\ncounts"}}, .unchecked = {{"loop", "why"}}};
   EXPECT_THAT(remark_lines(training()),

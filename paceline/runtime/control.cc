@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdlib>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -137,6 +138,12 @@ Result<LinkSpeed> measure_link(const net::JoinToken& run) {
   return speed;
 }
 
+std::string machine_name() {
+  constexpr std::size_t kLongest = 64;  // The map keeps no more.
+  const char* const given = std::getenv(kNameVariable);
+  return (given != nullptr && *given != '\0' ? given : os::host_name()).substr(0, kLongest);
+}
+
 Result<Admission> ask_to_join(const net::JoinToken& run, const Application& application) {
   const auto hello = ask_host(run.address, {run.token}, AskHello{}, kAnswer);
   if (!hello) return fail(hello.error());
@@ -150,7 +157,7 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
   const LinkSpeed link = measure_link(run).value_or(LinkSpeed{});
   AskJoin join{.protocol = protocol::kProtocolVersion,
                .script_sha256 = application.script_sha256,
-               .offer = {.name = os::host_name(),
+               .offer = {.name = machine_name(),
                          .key = (*port)->identity().fingerprint(),
                          .address = *offered,
                          .workers = application.workers,
@@ -200,7 +207,7 @@ Result<std::string> ask_as_owner(Owner owner, const Request& request) {
       .map([](const Json& answer) { return report::text(answer, "token"); });
 }
 
-core::agent::StopRun stop_request() { return {cat("the owner asked from ", os::host_name())}; }
+core::agent::StopRun stop_request() { return {cat("the owner asked from ", machine_name())}; }
 
 // ---- files ----
 

@@ -26,6 +26,11 @@
 //   InvalidArgument   the run has said no, and says why
 namespace paceline::runtime {
 
+// The user may name a machine in this variable. `--on` sets it to the name from its command line.
+inline constexpr const char* kNameVariable = "PACELINE_NAME";
+// Returns this machine's name for all messages. By default it is the host name.
+std::string machine_name();
+
 // Sends a request (requests.h) to that host alone. The answer may be a redirect.
 Result<report::Json> ask_host(const std::string& address, const net::Credentials& credentials,
                               const Request& request, Duration timeout,

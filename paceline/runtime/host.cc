@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <map>
 #include <memory>
+#include <set>
 #include <system_error>
 #include <thread>
 #include <utility>
@@ -13,6 +14,7 @@
 #include "paceline/os/events.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/output.h"
+#include "paceline/os/self.h"
 #include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/children.h"
 #include "paceline/runtime/commands.h"
@@ -118,6 +120,7 @@ class Host {
   void carry_out(const agent::Exit& exit) { exit_ = exit; }
 
   void end_children();
+  void report_kills();
   HostResult result();
 
   const HostOptions& options_;
@@ -257,7 +260,7 @@ void Host::take(Children::News news) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // Workers repeat the coordinator's warnings, which its own host has shown already.
-    if (news.node == kCoordinator || !is_current) notice(told->text);
+    if (news.node == kCoordinator || !is_current) notice(view_.with_machines(told->text));
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);
@@ -492,14 +495,40 @@ void Host::end_children() {
   children_.close_inputs();
   checkpoint_fetch_.request_stop();
   fetcher_.finish();
-  bool is_forced = false;
-  os::end_descendants(exit_->grace, [&] {
+  Time deadline = now() + exit_->grace;
+  bool is_over = false;
+  os::end_descendants(Duration::max() / 2, [&] {
     read_inbox();
     for (const os::StopSignal signal : signals_.take()) {
-      is_forced |= signal == os::StopSignal::Interrupt && now() - signalled_ > kSameSignal;
+      if (signal == os::StopSignal::Interrupt && now() - signalled_ > kSameSignal) deadline = now();
     }
-    return is_forced;
+    if (now() >= deadline && !std::exchange(is_over, true)) report_kills();
+    return is_over;
   });
+}
+
+// Names the user's processes that are still there. A run that has ended well, or has failed before
+// its first step, leaves only processes whose work nobody needs.
+void Host::report_kills() {
+  const std::optional<agent::RunEnd>& stopping = view_.map->stopping;
+  const bool is_stopped =
+      is_stop_request(exit_->exit_code) || (stopping && is_stop_request(stopping->exit_code));
+  if (!options_.config.is_script() || !(is_stopped || exit_->is_script_cut_short)) return;
+  std::set<int> others;
+  for (const os::ProcessInfo& process : os::all_processes()) {
+    if (process.parent == os::process_id()) others.insert(process.pid);
+  }
+  std::vector<std::string> names;
+  for (const auto& [node, pid] : children_.list()) {
+    if (others.erase(os::child_above(pid)) == 0 || node.role != Role::Worker) continue;
+    const bool is_main = node.index == view_.map->main_worker;
+    names.push_back(is_main ? "the main script" : cat("the script of ", to_string(node)));
+  }
+  if (!others.empty()) {
+    names.push_back(cat(others.size(), others.size() == 1 ? " process" : " processes",
+                        " that a script has started"));
+  }
+  if (!names.empty()) notice(cat("killing what still runs: ", join(names)));
 }
 
 HostResult Host::result() {
@@ -511,7 +540,8 @@ HostResult Host::result() {
     const auto adopted = store::adopt_cached_model(folder.cached_model(), folder.checkpoints(),
                                                    options_.config.unit());
     if (!adopted) notice(to_string(adopted.error()));
-    if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok) {
+    if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok &&
+        exit_->remote_model.empty()) {
       notice(cat("the last merged model is in ", adopted->string()));
     }
   }
@@ -531,7 +561,9 @@ HostResult Host::result() {
                                    : 0,
                     .status = progress_.frame.status,
                     .has_led = has_led,
-                    .has_finished = exit_->has_finished};
+                    .has_finished = exit_->has_finished,
+                    .is_script_cut_short = exit_->is_script_cut_short,
+                    .remote_model = exit_->remote_model};
   if (const auto why = result.error ? refusals_.take_reason_of_main() : std::nullopt) {
     result.error = {result.error->code, *why};
   } else if (result.error && result.error->fix.empty()) {

@@ -69,6 +69,8 @@ struct HostResult {
   // This host led at the end, or is the first one. It writes the summary.
   bool has_led = false;
   bool has_finished = false;               // See core::agent::Exit.
+  bool is_script_cut_short = false;        // The same.
+  std::string remote_model = {};           // The same.
   std::vector<std::string> refusals = {};  // Lines that the user has not seen yet.
 };
 

@@ -35,7 +35,7 @@ Result<core::agent::Offer> first_offer(const HostOptions& options, const Port& p
   if (!options.run.advertise.empty())
     address = advertised_address(options.run.advertise, port_of(port.address()));
   if (!address) return fail(address.error());
-  return core::agent::Offer{.name = os::host_name().substr(0, 64),
+  return core::agent::Offer{.name = machine_name(),
                             .key = port.identity().fingerprint(),
                             .address = std::move(*address),
                             .workers = options.config.cluster.workers,

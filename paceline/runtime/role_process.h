@@ -37,11 +37,11 @@ struct WorkerParts {
 int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const store::RunSpec&)>& make);
 
-// A script's threads tell their worker here that it should leave, that the script has ended, and
+// A script's threads tell their worker here that it should leave, what the agent must hear, and
 // what they have timed.
 class ScriptNews {
  public:
-  using Item = std::variant<core::StopRequested, core::agent::ScriptEnded, protocol::ScriptTiming>;
+  using Item = std::variant<core::StopRequested, core::agent::Event, protocol::ScriptTiming>;
   void add(Item item) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     items_.push_back(std::move(item));

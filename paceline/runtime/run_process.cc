@@ -18,6 +18,7 @@
 #include "paceline/os/output.h"
 #include "paceline/os/self.h"
 #include "paceline/protocol/validate.h"
+#include "paceline/runtime/control.h"
 #include "paceline/runtime/telemetry.h"
 #include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"
@@ -31,7 +32,8 @@ constexpr Duration kJobTimeout = std::chrono::seconds(10);
 constexpr Duration kSendTimeout = std::chrono::seconds(1);
 const core::StopRequested kAgentEnded{ExitCode::Terminated, "the agent has ended"};
 
-std::atomic<int> main_script = -1;
+enum class ScriptRole : std::uint8_t { Unknown, Other, Promoted, Main };
+std::atomic<ScriptRole> script_role = ScriptRole::Unknown;
 
 Channel channel_of(const EmbeddedWorker& embedded) {
   return {os::Fd(embedded.from_agent), os::Fd(embedded.to_agent),
@@ -79,8 +81,13 @@ bool EventSender::write_some() {
 }
 
 std::optional<bool> is_main_script() {
-  const int is_main = main_script;
-  return is_main < 0 ? std::nullopt : std::optional(is_main == 1);
+  const ScriptRole role = script_role;
+  return role == ScriptRole::Unknown ? std::nullopt : std::optional(role != ScriptRole::Other);
+}
+
+bool take_promotion() {
+  ScriptRole expected = ScriptRole::Promoted;
+  return script_role.compare_exchange_strong(expected, ScriptRole::Main);
 }
 
 RunProcess::RunProcess(const EmbeddedWorker& embedded)
@@ -101,7 +108,7 @@ Status RunProcess::begin() {
   }
   os::make_non_blocking(in_);
   if (const Status job = read_job(); !job) return job;
-  main_script = job_.is_main ? 1 : 0;
+  script_role = job_.is_main ? ScriptRole::Main : ScriptRole::Other;
   if (embedded_ != nullptr) send(ScriptProcess{os::process_id()});
   folder_.link = job_.link;
   if (!log_.is_open()) log_ = os::open_to_append(folder().log(self_));  // The folder has moved.
@@ -147,8 +154,8 @@ void RunProcess::log(core::Level level, const std::string& text) {
   const std::string milliseconds =
       std::to_string(1000 + now.time_since_epoch() / std::chrono::milliseconds(1) % 1000).substr(1);
   const std::string line =
-      cat(time, ".", milliseconds, "Z ", kLevels[static_cast<int>(level)], " ", os::host_name(),
-          " ", to_string(self_.role), " ", self_.index, ": ", printable_lines(text), "\n");
+      cat(time, ".", milliseconds, "Z ", kLevels[static_cast<int>(level)], " ", machine_name(), " ",
+          to_string(self_.role), " ", self_.index, ": ", printable_lines(text), "\n");
   os::write_all(log_.get(), line);  // in one piece, whoever else writes
   // The user sees the coordinator's warnings.
   if (self_ == kCoordinator && level == core::Level::Warning) send(Notice{text});
@@ -298,7 +305,7 @@ void RunProcess::listen_to_agent(int ended) {
       for (const ScriptNews::Item& item : script->take()) {
         if (const auto* stop = std::get_if<core::StopRequested>(&item)) driver_->post(*stop);
         if (const auto* timing = std::get_if<protocol::ScriptTiming>(&item)) driver_->post(*timing);
-        if (const auto* end = std::get_if<core::agent::ScriptEnded>(&item)) send(*end);
+        if (const auto* event = std::get_if<core::agent::Event>(&item)) send(*event);
       }
     }
     handle_agent();
@@ -326,7 +333,7 @@ void RunProcess::obey(const Command& command) {
     return os::use_shared_output(show->name);
   const auto& order = std::get<core::agent::Command>(command);
   if (const auto* main = std::get_if<core::MainChanged>(&order)) {
-    main_script = main->is_main ? 1 : 0;
+    script_role = main->is_main ? ScriptRole::Promoted : ScriptRole::Other;
     if (embedded_ != nullptr && !main->is_main) os::use_as_output(log_.get());
   }
   if (std::holds_alternative<core::SaveNow>(order) && self_.role == Role::Worker &&

@@ -1,5 +1,6 @@
 #include "paceline/runtime/view.h"
 
+#include <algorithm>
 #include <set>
 
 #include "paceline/base/text.h"
@@ -87,6 +88,23 @@ HostNames View::names() const {
     for (std::size_t rank = host.first_worker; rank < end; ++rank) names.of_workers[rank] = name;
   }
   return names;
+}
+
+std::string View::with_machines(std::string text) const {
+  constexpr std::string_view kWord = "worker ";
+  if (map->hosts.size() == 1) return text;
+  const std::vector<std::string> machines = names().of_workers;
+  for (std::size_t at = text.find(kWord); at < text.find(": "); at = text.find(kWord, at)) {
+    const std::size_t digits = at + kWord.size();
+    at = std::min(text.find_first_of(" ,.:;", digits), text.size());
+    const std::uint64_t rank =
+        parse_uint(text.substr(digits, at - digits)).value_or(machines.size());
+    if (rank >= machines.size() || text.substr(at).starts_with(" on ")) continue;
+    const std::string place = cat(" on ", machines[rank]);
+    text.insert(at, place);
+    at += place.size();
+  }
+  return text;
 }
 
 Json View::complete(Json status) const {

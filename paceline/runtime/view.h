@@ -24,6 +24,10 @@ struct View {
   std::string address_of(HostId host) const;
   net::Routes routes() const;
   HostNames names() const;
+  // A coordinator speaks of ranks, and the user thinks of machines. In a run of several hosts, this
+  // turns "worker 1 is out" into "worker 1 on gpubox is out". Text behind a colon may quote a log,
+  // and stays as it is.
+  std::string with_machines(std::string text) const;
   // Adds the hosts to a coordinator's status. Without a leader the phase becomes "waiting".
   report::Json complete(report::Json status) const;
   report::Json map_json() const;  // Without secrets.

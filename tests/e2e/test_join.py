@@ -14,6 +14,13 @@ from open_runs import SCRIPT, OpenRun
 POLICY = ["--sync", "elastic_bsp"]
 SPLIT = ["--split-batches", "on"]  # With "auto" a host could sit out, because the model is tiny.
 
+ENDLESS_EVALUATION = """
+is_main = paceline.is_main()
+(folder / f"left-{paceline.rank()}").touch()
+if is_main:
+    __import__("threading").Event().wait()
+"""
+
 # A program that passes connections to the port 40022 on to the host and port in its arguments.
 PORT_MAPPING = """
 import asyncio, contextlib, sys
@@ -111,6 +118,17 @@ def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, 
     final = safetensors.torch.load_file(run.run_folder(leader) / "checkpoints/final.safetensors")
     assert min(right(torch.load(result)), right(final)) > 0.85  # One hard batch at the end can cost a few points.
     assert "final.safetensors" in run.errors(leader)
+
+
+@pytest.mark.full
+def test_a_run_fails_if_the_main_machine_is_lost_before_its_script_has_saved(hosts, tmp_path):
+    script = SCRIPT.replace("epochs(epochs)", "epochs(1)").partition("paceline.save(")[0] + ENDLESS_EVALUATION
+    run = OpenRun(hosts, tmp_path, *SPLIT, "--min-machines", 2, script=script, floor=1)
+    run.join(1)
+    run.wait_for("the end of both loops", lambda: len(list(tmp_path.glob("left-*"))) == 2)
+    hosts.power_off(0)
+    assert run.exit_codes(1) == [4]
+    assert "its files may be missing" in run.errors(1) and "last.safetensors; --resume" in run.errors(1)
 
 
 @pytest.mark.full

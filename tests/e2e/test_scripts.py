@@ -346,6 +346,19 @@ def test_ctrl_c_reaches_the_first_script(tmp_path, floors):
     assert ".safetensors" in errors and "Traceback" not in errors
 
 
+@pytest.mark.full
+def test_the_run_waits_for_the_handler_and_names_what_a_second_ctrl_c_kills(tmp_path):
+    (tmp_path / "train.py").write_text(INTERRUPTED.replace("1000", "10") + "    __import__('threading').Event().wait()")
+    run = start_script("train.py", options=["-np", 1], cwd=tmp_path)
+    wait_for_file(run, tmp_path, "trains")
+    run.send_signal(signal.SIGINT)
+    assert any("waiting for the main script" in line for line in run.stderr)
+    run.send_signal(signal.SIGINT)
+    errors = run.stderr.read()
+    assert run.wait() == 130 and "killing what still runs: the main script\n" in errors, errors
+    assert "last.safetensors; --resume latest" in errors and "its files may be missing" in errors
+
+
 OWN_DATA = """
 import pathlib, sys
 import torch

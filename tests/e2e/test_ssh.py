@@ -57,6 +57,17 @@ os.rename(shared / name / "draft", shared / name / "model.pt")
 torch.save(0, home := pathlib.Path.home() / "moved.pt")
 home.rename(shared / "moved.pt")
 """
+SAVES_AFTER_CTRL_C = """
+try:
+    while True:
+        for batch in loader:
+            model(batch).mean().backward()
+            optimizer.step()
+        (shared / "trains").touch()
+except KeyboardInterrupt:
+    pathlib.Path("saved").touch()
+    __import__("threading").Event().wait()
+"""
 
 
 @pytest.fixture
@@ -187,6 +198,32 @@ def test_a_file_that_a_late_host_misses_is_named_and_ctrl_c_ends_everything(proj
     first.send_signal(signal.SIGINT)
     wait_for("the end of all processes", lambda: not processes(tmp_path))
     assert first.wait() == 130
+
+
+def test_ctrl_c_lets_a_hosts_main_script_save_and_a_second_one_kills_it(project, tmp_path):
+    (project / "train.py").write_text(SCRIPT.partition("for epoch")[0] + SAVES_AFTER_CTRL_C)
+    first, said = start(project, "box", ODD, "-np", "0")
+    wait_for("steps on the host", (tmp_path / "trains").exists)
+    first.send_signal(signal.SIGINT)
+    wait_for("the end on this machine", lambda: "waiting for the main script" in said() and "model:" in said())
+    wait_for("the end of its agent", lambda: not any("minority_timeout" in line for line in processes(tmp_path).values()))
+    first.send_signal(signal.SIGINT)
+    assert first.wait(120) == 130, said()
+    assert "killing what still runs: the main script" in said() and any(project.glob("runs/*-box/files/saved"))
+    assert "worker 0 on box" in said() and "the main script saves its files on box" in said()
+
+
+@pytest.mark.parametrize("holders", [None, {"box"}, {"laptop"}])
+def test_only_a_lost_host_with_results_gets_the_advice_to_fetch(project, tmp_path, capfd, holders):
+    environment = types.SimpleNamespace(install=lambda *_: ["sh", "-c", "touch ~/joined"])
+    run = Run("1", ["127.0.0.1:1"], str, [], {}, Files(project, project / "runs"), environment, {"box": ""})
+    member = Member(host := Host("box", tmp_path), run)
+    wait_for("the script's end", lambda: (tmp_path / "the home/joined").exists() and not member.is_running)
+    run.over.set()
+    (tmp_path / "key.pub").write_text("")
+    host.disconnect()
+    member.finish(Ending(must_end=True, holders=holders))
+    assert ("paceline fetch" in capfd.readouterr().err) == (holders != {"laptop"})
 
 
 def test_ssh_asks_about_a_new_host_key_on_a_terminal(project):

@@ -72,6 +72,23 @@ def test_codes_and_cut_batches_give_the_same_loss(monkeypatch):
     assert run.train(lambda session: script(session, is_weighted=True), 2)[0] == alone
 
 
+def test_the_loss_of_an_interrupted_epoch_names_its_steps(caplog):
+    def interrupted(session):
+        model, loader = torch.nn.Linear(3, 1), DataLoader(torch.ones(40, 3), 8)
+        session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
+        LoaderLoop(session, loader, 1)
+        for _ in range(2):
+            for x in loader:
+                model(x).mean().backward()
+                optimizer.step()
+                if session.window.step == 6:
+                    break
+        session.loss_report.end_training()
+
+    FakeRun(lambda _: [3, 5]).train(interrupted, 2)
+    assert list(printed(caplog)) == [0] and "training loss of steps 1 to 2 of epoch 1: " in caplog.text
+
+
 def test_many_short_epochs_get_few_lines_and_an_estimate_says_so(caplog, monkeypatch):
     monkeypatch.setattr(sums, "_LINE_INTERVAL", math.inf)
     script(sparse_session(range(0, 80, 2)), samples=16, epochs=40)

@@ -50,6 +50,7 @@ class CheckedHosts : public Engine {
   void on_end(Pid pid, const ProcessEnd& end) override {
     Engine::on_end(pid, end);
     const bool is_abrupt = end.exit_code < 0 || end.exit_code == kExceptionExitCode;
+    if (end.exit_code != 0 && end.node == worker_node({0})) host_checker_.see_lost_main();
     host_checker_.see_end(pid, is_abrupt && pid != killed_by_agent_, end.why);
   }
 

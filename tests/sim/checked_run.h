@@ -27,7 +27,8 @@ namespace lockstep {
 //   (5) The run ends. It fails only for a cause that Promises::excuses_failure() accepts.
 //   (6) A replica has seen each position at most once, and its Position says which ones. The parts
 //       cover each batch, fit the workers' capacities, and are not smaller than the script allows.
-//  (10) A complete run saves every step, and a stopped run saves all that was trained.
+//  (10) A complete run saves every step, and a stopped run saves all that was trained. A run ends
+//       well only if a script has reached its end as the main one.
 //  (11) See the HostChecker.
 //  (12) The run saves no garbage while a healthy worker is there, and restarts a script that hangs.
 //       It blames no healthy worker, not even one that stalls, and refuses no sound merge.

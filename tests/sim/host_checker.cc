@@ -11,6 +11,7 @@ HostChecker::HostChecker(const World& world, const TestScenario& scenario, const
 
 std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& committed) {
   View& view = views_[site];
+  has_lost_main_ |= committed.main_worker != 0 || !committed.host_of(worker_node({0}));
   if (is_forked_ || view.stamp == committed.stamp) return {};
   const std::uint64_t version = committed.stamp.version;
   if (view.needs_majority && (!committed.needs_majority || version < view.stamp->version)) {

@@ -31,6 +31,7 @@ class HostChecker {
   std::string see_send(Pid pid, const protocol::Message& message);
   void see_trouble(Site site, Time until);  // The host may seem lost until then.
   void see_loss(Site site);
+  void see_lost_main() { has_lost_main_ = true; }
   void see_lost_majority() { has_lost_majority_ = true; }
   // Called with the previous map when a leader begins a new generation.
   std::function<void(const core::agent::ClusterMap&, Site leader)> on_generation;
@@ -41,6 +42,9 @@ class HostChecker {
   // Returns true if the run need not train to its end. Half of a fork may lack machines. A host
   // that is told to leave stops the run if no other host that answers could lead.
   bool may_end_early() const { return has_lost_majority_ || is_forked_ || has_no_successor_; }
+  // The first main worker has lost its task, its host or its process. If that comes too late for
+  // another script to take over, the run must fail.
+  bool has_lost_main() const { return has_lost_main_; }
   // Returns true if no fault has touched the host for so long that nobody can take it for lost.
   bool is_healthy(Site site) const;
 
@@ -72,6 +76,7 @@ class HostChecker {
   bool is_forked_ = false;
   bool has_lost_majority_ = false;
   bool has_no_successor_ = false;
+  bool has_lost_main_ = false;
 };
 
 }  // namespace paceline::sim

@@ -15,7 +15,6 @@ import os
 import pathlib
 import re
 import secrets
-import socket
 import zlib
 from collections.abc import Callable
 from typing import Any
@@ -139,7 +138,7 @@ class Decisions:
     def _entry(self, name: str, decider: Decider) -> dict[str, Any]:
         best, (metric, path) = self._still_lost(name, decider), decider.best()
         if path and not best:
-            best = {"metric": metric, "machine": socket.gethostname(), "path": os.path.abspath(path), "checksum": _checksum(path)}
+            best = {"metric": metric, "machine": environment.machine_name(), "path": os.path.abspath(path), "checksum": _checksum(path)}
         packed = _pack(decider.state_dict())
         entry = {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
         if packed and not self._session.settings.takes_paths:

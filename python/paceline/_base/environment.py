@@ -19,6 +19,8 @@ from paceline.errors import InvalidArgument, NotFound, Unavailable
 
 Signatures = dict[str, tuple[type | None, list[type]]]
 
+LONGEST_NAME = 64  # Characters of a machine's name that a run keeps.
+
 # Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started it.
 _SCHEDULER_VARIABLES = {"TORCHELASTIC_RUN_ID", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
 _SCHEDULER_VARIABLES |= {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES"}
@@ -148,6 +150,11 @@ def program() -> str:
     if path is None:
         raise NotFound(f"the package in {package} has no program `paceline`", "install Paceline's wheel")
     return path
+
+
+def machine_name() -> str:
+    """Returns this machine's name for all messages, as `machine_name` in paceline/runtime/control.h does."""
+    return (os.environ.get("PACELINE_NAME") or os.uname().nodename)[:LONGEST_NAME]
 
 
 def state_folder() -> pathlib.Path:

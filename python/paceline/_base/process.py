@@ -80,10 +80,11 @@ def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
     """Logs why the run has ended for this worker, and returns the exception that ends the script. `ask` is the library's `ending`."""
     why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
     if code := ask(why, len(why), run_code):
-        what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else "the run has ended"
+        of_run = "the run has stopped" if run_code.value in (_INTERRUPTED, _TERMINATED) else "the run has ended"
+        what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else of_run
         logger.warning("paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", why.value.decode(errors="replace")))
-    if run_code.value == _TERMINATED and is_main and _signals and _signals.forward_sigterm():
-        return Preempted(code)
+    if run_code.value == _TERMINATED and is_main:  # With the exit code 0, the script would seem to have reached its end.
+        return Preempted(code) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and is_main else SystemExit(code)
 
 

@@ -72,4 +72,5 @@ def _note(run: Path, folder: str) -> None:
         with open(run / _LIST, "ab") as listing:
             listing.write(os.fsencode(folder) + b"\0")
     except OSError as error:
-        logger.warning("paceline: the files in %s stay on %s, because the run cannot list them: %s", folder, os.uname().nodename, error)
+        machine = environment.machine_name()
+        logger.warning("paceline: the files in %s stay on %s, because the run cannot list them: %s", folder, machine, error)

@@ -382,7 +382,7 @@ class LockstepBackend:
 
     def await_next_training(self) -> None:
         is_sound = self._replica.is_as_trained()
-        self._pause(self._ask(lambda: _Action.RETURN if self._settings.is_main_now else self._library.paceline_lockstep_linger(is_sound)))
+        self._pause(self._ask(lambda: self._library.paceline_lockstep_linger(is_sound)))
 
     def drain(self) -> None:
         self._library.paceline_lockstep_drain()

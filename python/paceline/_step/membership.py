@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
-import socket
 from collections.abc import Callable
 
 from paceline._agreement import facts, origin
 from paceline._agreement.samples import AUGMENTED
-from paceline._base import versions
+from paceline._base import environment, versions
 from paceline._base.backend import Backend, Effect, Enrollment, report_unchecked
 from paceline._data.generators import offset_seeds
 from paceline._patches import torchrun
@@ -73,7 +72,7 @@ class Membership:
     def enroll(self, setup: Setup, replica: Replica) -> Backend:
         # Nobody knows how the settings of parameters that the script has added later follow from the first ones.
         stated = [dataclasses.asdict(fact) | ({"is_editable": False} if setup.phase.growth else {}) for fact in self._facts]
-        profile = {"machine": socket.gethostname(), "facts": stated, "accepted": setup.settings.accepted_topics}
+        profile = {"machine": environment.machine_name(), "facts": stated, "accepted": setup.settings.accepted_topics}
         enrollment = setup.enrollment(profile, replica)
         if self._enrolled:
             (backend := self._enrolled[0]).begin_phase(enrollment, replica)

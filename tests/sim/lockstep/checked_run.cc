@@ -61,7 +61,9 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (!end) return std::nullopt;
     outcome_.saved = saved_[end->site];
     if (checker_ == nullptr) return std::nullopt;
-    if (host_checker_.may_end_early()) checker_->allow_failure();
+    if (host_checker_.may_end_early() || is_main_lost_too_late()) checker_->allow_failure();
+    if (end->how.exit_code == ExitCode::Ok && !has_main_finished_ && setup_.run.budget == 0)
+      fail("promise 10: the run ends well, but no script has reached its end as the main one");
     checker_->see_result_killed(killed_result());
     fail(checker_->check_end(outcome_, cause_of(*end)));
     if (end->how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
@@ -72,6 +74,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   struct Record {
     TestScript* script = nullptr;
     bool is_main = false;
+    bool is_promoted_late = false;  // It has become the main script after its end.
     bool has_thrown = false;
     bool is_interrupted = false;
     bool is_killed = false;  // by a fault
@@ -98,6 +101,16 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     const bool both_fail =
         stop_ && stop_->exit_code == ExitCode::Failed && end.how.exit_code == ExitCode::Failed;
     return both_fail ? stop_->cause : core::StopCause::Other;
+  }
+
+  // Other scripts have ended, and cannot do the main script's last work any more. The coordinator
+  // itself has not failed.
+  bool is_main_lost_too_late() const {
+    const auto has_ended = [](const Record& each) {
+      return each.script != nullptr && each.script->has_ended() && !each.has_thrown;
+    };
+    return host_checker_.has_lost_main() && std::ranges::any_of(records_, has_ended) && stop_ &&
+           (stop_->exit_code == ExitCode::Ok || stop_->cause == core::StopCause::Requested);
   }
 
   // Returns the positions of a last model that only killed scripts had, or 0.
@@ -187,7 +200,12 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (checker_ && host_checker_.is_forked()) checker_->forget_ids();
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
-      if (process.script->has_ended()) ended(false);
+      process.is_promoted_late = process.script->has_ended();
+      if (process.is_promoted_late) {
+        ended(false);
+      } else if (process.is_main) {
+        hosts_.say(pid, core::agent::ActsAsMain{});
+      }
     }
     if (const auto* received = std::get_if<core::Received>(&input)) {
       const auto* order = std::get_if<protocol::Interrupt>(&received->message);
@@ -283,6 +301,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (checker_ && has_failed) checker_->see_exception();
     records_[running_].has_thrown |= has_failed;
     if (!has_failed && !records_[running_].is_main) return;
+    has_main_finished_ |= !has_failed && !records_[running_].is_promoted_late;
     const core::agent::ScriptEnded event{has_failed ? ExitCode::Failed : ExitCode::Ok};
     world_.plan(world_.now() + kDeathNoticed * static_cast<std::int64_t>(scenario_.seed % 2),
                 [this, pid = running_, event] { hosts_.say(pid, event); });
@@ -315,6 +334,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};
   std::optional<core::Stop> stop_;  // Last output of the newest coordinator.
   bool resumes_ = false;
+  bool has_main_finished_ = false;
   Time first_step_ = Time::max();
   std::uint64_t last_step_ = 0;
   Time progressed_{};

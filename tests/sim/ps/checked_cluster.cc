@@ -2,6 +2,7 @@
 #include <functional>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/workers.h"
 #include "paceline/sim/ps/cluster.h"
 #include "tests/sim/checked_hosts.h"
 #include "tests/sim/checked_run.h"
@@ -36,7 +37,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     plan_faults();
     if (run_events()) {
       if (!ended_) fail(kNoEnd);
-      test_.may_fail = test_.may_fail || host_checker_.may_end_early();
+      test_.may_fail = test_.may_fail || host_checker_.may_end_early() || is_main_lost_too_late();
       if (result_.failure.empty()) fail(audit_.check_end(coordinator(), result_));
     }
     sum_up_run();
@@ -202,8 +203,10 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (process.cached && received != nullptr) process.cached->note(*received);
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
-      if (process.is_main && process.script != nullptr && process.script->has_ended())
-        hosts_.say(pid, core::agent::ScriptEnded{});
+      if (process.is_main && process.script != nullptr) {
+        process.script->has_ended() ? hosts_.say(pid, core::agent::ScriptEnded{})
+                                    : hosts_.say(pid, core::agent::ActsAsMain{});
+      }
     }
     audit_.see_input(pid, input);
     if (options_.keep_log) log_input(pid, input);
@@ -300,6 +303,15 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   void unblock(Pid pid) {
     processes_[pid].is_blocked = false;
     Cluster::begin_compute(pid);
+  }
+
+  // Other scripts have ended, and cannot do the main script's last work any more.
+  bool is_main_lost_too_late() const {
+    return host_checker_.has_lost_main() &&
+           result_.why == core::agent::end_without_main_script().why &&
+           std::ranges::any_of(processes_, [](const TestProcess& process) {
+             return process.script != nullptr && process.script->has_ended();
+           });
   }
 
   // A script never answers once it has ended.

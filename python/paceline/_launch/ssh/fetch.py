@@ -93,7 +93,8 @@ def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callabl
     if (model := folder / "checkpoints/final.safetensors").exists():
         places.append(f"the model is in {model}")
     elif model.parent.exists():
-        places.append(f"an unfinished model is in {model.parent}; --resume {run.name} goes on from the newest one")
+        advice = "" if _is_complete(run) else f"; --resume {run.name} goes on from the newest one"
+        places.append(f"an unfinished model is in {model.parent}{advice}")
     if (folder / "files").exists():
         warning = "" if is_main else ". This host has ended without the main worker, so a model there may be old"
         places.append(f"the script's files are in {folder / 'files'}{warning}")
@@ -119,6 +120,14 @@ def _take_over(folder: Path, run: str, config: Path, quota: Quota) -> None:
         quota.take(2, len(settings))
         (folder / "config.toml").write_bytes(settings)
         (folder / "follows").write_text(run)
+
+
+def _is_complete(run: Path) -> bool:
+    """Says whether the run has trained to its end on any machine, as far as this one knows."""
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
+        if json.loads((run / "summary.json").read_text())["exit_code"] == 0:
+            return True
+    return any(run.parent.glob(f"{run.name}-*/checkpoints/final.safetensors"))
 
 
 def warn_of_unknown_files(host: Host, workspace: Workspace, has_none: bool) -> None:

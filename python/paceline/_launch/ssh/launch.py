@@ -23,7 +23,7 @@ from paceline._launch.ssh.files import Files
 from paceline._launch.ssh.host import Host, log_in
 from paceline._launch.ssh.member import Ending, Member, Remains, Run
 from paceline._launch.ssh.settings import VARIABLE, read_hosts
-from paceline._launch.ssh.workspace import has_main_worker
+from paceline._launch.ssh.workspace import has_main_worker, is_main_host
 from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
@@ -179,17 +179,28 @@ def _await_end(first: subprocess.Popen[bytes], members: list[Member]) -> int:
 
 def _ending(folder: Path, code: int) -> Ending:
     has_led = is_main = False
+    holders = None
     with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
         last = json.loads(text := (folder / "map.json").read_text())  # docs/reference/json.md describes it.
         has_led, is_main = last["has_ended"] and last["leader"] == last["self"], has_main_worker(text)
+        if last["has_ended"]:
+            holders = frozenset(host["name"] for host in last["hosts"] if host["id"] == last["leader"] or is_main_host(last, host))
     is_home = has_led and is_main
     has_model = (folder / "checkpoints/final.safetensors").exists() or (is_home and (folder / "checkpoints/last.safetensors").exists())
-    # Above 128, the user has stopped the run with a signal.
-    return Ending(is_home or code == 0 or code > 128, has_led and has_model, code == 0, None if is_home else folder, is_main)
+    is_failure = 0 < code <= 128  # Above 128, the user has stopped the run with a signal.
+    if is_failure and not (is_home and has_model):  # Any host may have the newest model.
+        holders = None
+    return Ending(is_home or not is_failure, has_led and has_model, code == 0, None if is_home else folder, is_main, holders)
 
 
 def _finish(members: list[Member], ending: Ending, code: int) -> int:
     """Returns the exit code. It is 0 only if the main script has ended well, and its files are on this machine."""
+
+    def on_ctrl_c(number: int, _: object) -> None:
+        if not any(member.kill_script() for member in members):  # Otherwise the script's files still come home.
+            raise SystemExit(128 + number)
+
+    signal.signal(signal.SIGINT, on_ctrl_c)
     threads = [threading.Thread(target=member.finish, args=(ending,), daemon=True) for member in members]
     for thread in threads:
         thread.start()

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from paceline._base.environment import LONGEST_NAME
 from paceline._launch.ssh import probes, terminal
 from paceline._launch.ssh.environment import Environment
 from paceline._launch.ssh.fetch import fetch_from, warn_of_unknown_files
@@ -50,6 +51,7 @@ class Ending:
     is_complete: bool = False  # A main script on a host may still save or upload.
     fetches_beside: Path | None = None  # The run's folder, if a host has the model or the main script's files.
     has_main_worker: bool = True
+    holders: frozenset[str] | None = None  # Names of the machines with the model and the main script's files. None means unknown.
 
 
 @dataclasses.dataclass
@@ -77,6 +79,7 @@ class Member:
         self.unfetched: list[str] = []  # Folders there with files of the main script that are not home yet.
         self.remains = Remains()
         self._has_joined = False
+        self._awaits_script = False  # Whether `finish` waits for the main script there.
         self._has_failed = False  # Whether its last `paceline join` has failed.
         self._denials = 0  # Failed logins in a row.
         self._outage: type[Exception] | None = None  # Kind of the last failure to connect, until the host is back.
@@ -104,9 +107,29 @@ class Member:
             elif self._thread.is_alive() and ending.has_model:
                 self._host.say("was not ready before the run ended; --min-machines waits for it")
         except (HostError, OSError, tarfile.TarError) as error:
-            self._host.say(f"{error}. If it still trains, it finishes alone, or saves and ends; `paceline fetch` brings its results")
+            if ending.holders is None or self._host.name[:LONGEST_NAME] in ending.holders:
+                self._host.say(f"{error}. If it still trains, it finishes alone, or saves and ends; `paceline fetch` brings its results")
+            elif not isinstance(error, Unreachable):
+                self._host.say(f"cannot clean up after the run: {error}")
         finally:
             self._stop_thread()
+
+    def kill_script(self) -> bool:
+        """Ends the main script for which `finish` waits. Returns False if it waits for none."""
+        if not self._awaits_script:
+            return False
+        self._awaits_script = False
+        try:
+            self._workspace().interrupt()
+        except HostError:
+            return False
+        self._say_for_host("killing the main script, so its files may be missing")
+        return True
+
+    def _say_for_host(self, text: str) -> None:
+        """The host says this itself, but the user sees its notices only if the first machine has no worker."""
+        if self._run.has_own_worker:
+            self._host.say(text)
 
     def _stop_thread(self) -> None:
         self._finished.set()
@@ -207,7 +230,7 @@ class Member:
         free_gpus, choice = probes.choose_gpus(self._host, run.variables)
         if free_gpus:
             self._host.say(f"takes {choice}")
-        variables = {"PYTHONUNBUFFERED": "1"} | run.variables | self._host.settings.env | free_gpus
+        variables = {"PYTHONUNBUFFERED": "1"} | run.variables | self._host.settings.env | free_gpus | {"PACELINE_NAME": self._host.name}
         script = [*run.script, *self._host.settings.arguments]
         with self._starting:
             if run.over.is_set():
@@ -246,14 +269,26 @@ class Member:
         self.script_code = 4
         self.unfetched = workspace.places()
 
+    def _await_script(self, workspace: Workspace, ending: Ending) -> None:
+        """The main script may save or upload for long, also in its handler for Ctrl+C."""
+        self._awaits_script = True
+        try:
+            if not ending.is_complete:
+                workspace.await_end(must_end=False)
+                if not (self.is_running and workspace.knows_the_end()):  # A host that was cut off may train on.
+                    return
+                self._say_for_host("waiting for the main script to end. Ctrl+C now kills it")
+            self._follow(workspace)
+        finally:
+            self._awaits_script = False
+
     def _leave(self, ending: Ending) -> None:
         workspace = self._workspace()
         is_main = ending.fetches_beside is not None and workspace.has_main_worker()
         self.script_code = None
         if is_main:
             self._expect_files(workspace)
-        if is_main and ending.is_complete:
-            self._follow(workspace)
+            self._await_script(workspace, ending)
         workspace.await_end(ending.must_end)
         is_ours, stop = workspace.state()
         if is_ours and stop:

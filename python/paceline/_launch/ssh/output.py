@@ -17,7 +17,8 @@ from paceline._launch.ssh.workspace import Workspace
 
 # The first machine prints these notices and the progress itself.
 _ROUTINE = re.compile(
-    r"paceline: (joined the run |the run has (ended|failed)|the (model is|script has saved) on |(.{1,40}, )?step \d+[ ,;]).{0,1000}\n"
+    r"paceline: (joined the run |the run has (ended|stopped|failed)|the (model is|script has saved) on |"
+    r"(.{1,40}, )?step \d+[ ,;]).{0,1000}\n"
 )
 _MAX_LINE_LETTERS = 1 << 20
 

@@ -27,7 +27,7 @@ import json
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import IO, cast
+from typing import IO, Any, cast
 
 from paceline._launch.ssh import scripts, terminal
 from paceline._launch.ssh.files import SOURCES, Files
@@ -115,6 +115,10 @@ class Workspace:
     def has_main_worker(self) -> bool:
         return has_main_worker(self._call("print_map")[:_MAX_MAP_LETTERS])
 
+    def knows_the_end(self) -> bool:
+        """Says whether the host has heard that the run is over. It may still wait for the main script."""
+        return bool(re.search(r'"has_ended": ?true', self._call("print_map")))
+
     def has_ended_the_run(self) -> bool:
         return bool(self._call("has_summary"))
 
@@ -124,6 +128,9 @@ class Workspace:
 
     def await_end(self, must_end: bool) -> None:
         self._call("await_end", "yes" if must_end else "")
+
+    def interrupt(self) -> None:
+        self._call("interrupt")
 
     def drop_spare_model(self) -> None:
         self._call("drop_spare_model")
@@ -209,10 +216,12 @@ def has_main_worker(map_json: str) -> bool:
     """Takes a machine's own map.json, which docs/reference/json.md describes."""
     with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):
         last = json.loads(map_json)
-        return any(
-            0 <= last["main_worker"] - host["first_worker"] < host["workers"] for host in last["hosts"] if host["id"] == last["self"]
-        )
+        return any(is_main_host(last, host) for host in last["hosts"] if host["id"] == last["self"])
     return False
+
+
+def is_main_host(cluster_map: Mapping[str, Any], host: Mapping[str, Any]) -> bool:
+    return bool(0 <= cluster_map["main_worker"] - host["first_worker"] < host["workers"])
 
 
 def plain(name: str) -> str:

@@ -105,7 +105,7 @@ class LossReport(Watcher):
             epoch.total += float(self._loss) * setup.division.accumulation / batches * samples
             epoch.samples += samples
 
-    def end_loop(self) -> None:
+    def end_loop(self, is_early: bool = False) -> None:
         session = self._session
         position, mean = (session.setup.phase.training, session.cursor.epoch), self.mean()
         if mean is None or position == self._ended or not (self.is_shared and session.setup.settings.is_main_now):
@@ -114,19 +114,20 @@ class LossReport(Watcher):
         scope = "all workers" if self.covers_all() else "estimated from a part of the samples"
         if loss.has_several_losses:
             scope += ", sum of the backward passes of a batch"
-        self._ended, self._held = position, f"training loss of epoch {loss.epoch}: {mean:.4g} ({scope})"
+        part = f"steps 1 to {loss.steps} of " if is_early and loss.steps < session.setup.epoch_steps else ""
+        self._ended, self._held = position, f"training loss of {part}epoch {loss.epoch}: {mean:.4g} ({scope})"
         if self._lines < _FIRST_LINES or time.monotonic() >= self._printed_at + _LINE_INTERVAL:
             self._print()
 
     def leave_loop(self) -> None:
         if self._session.step is None:
-            self.end_loop()
+            self.end_loop(is_early=True)
 
     def break_loop(self, step: Step) -> None:
-        self.end_loop()
+        self.end_loop(is_early=True)
 
     def end_training(self, left: Step | None = None) -> None:
-        self.end_loop()
+        self.end_loop(is_early=True)
         self._print()
 
     def close(self) -> None:

@@ -179,6 +179,12 @@ await_end() {
   flock -w 15 9 || [ -z "$1" ] || { kill "$(<pid)" && flock -w 130 9; } || true
 }
 
+# Acts as Ctrl+C on `paceline join`.
+interrupt() {
+  is_current || exit 0
+  flock -n 9 || kill -INT "$(<pid)" || true
+}
+
 # ---- after the run ----
 
 # Prints the exit code, the last line of errors, and the ends of the logs.
