@@ -204,6 +204,11 @@ class LoaderLoop:
             session.setup.order.expect_set_epoch(epoch)
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
+            if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
+                # The script leaves out the epoch that this method has looked at too, and no replica brings its schedulers.
+                session.leave_epoch()
+                for schedule in session.replica.schedules:
+                    schedule.skip_epochs(1)
             self._peek_at(session.cursor.run_epoch)
         self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
         self._skipped += self._next_epoch - epoch
