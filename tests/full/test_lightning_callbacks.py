@@ -173,6 +173,7 @@ def test_a_script_may_register_an_average_for_its_second_fit(fit_in):
         (callbacks.SpikeDetection(), ""),
         (callbacks.StochasticWeightAveraging(0.01), ""),
         (callbacks.BackboneFinetuning(2), "asp"),
+        (callbacks.BaseFinetuning(), "asp"),
     ],
     ids=lambda value: value if isinstance(value, str) else type(value).__name__,
 )

@@ -48,9 +48,9 @@ def refuse_unsupported(trainer: Any, is_lockstep: bool) -> None:
                 "StochasticWeightAveraging adds an epoch without steps for the model's batch norm, and the workers cannot share it",
                 "use WeightAveraging, which averages these statistics too, and needs Lightning 2.6",
             )
-        if _is(callback, "BackboneFinetuning") and not is_lockstep and not 0 <= trainer.max_epochs <= callback.unfreeze_backbone_at_epoch:
+        if _is(callback, "BaseFinetuning") and not is_lockstep:
             raise InvalidArgument(
-                "BackboneFinetuning trains further parameters later, but under --sync the servers hold one fixed model",
+                f"{type(callback).__name__} trains further parameters later, but under --sync the servers hold one fixed model",
                 "leave --sync out",
             )
 
