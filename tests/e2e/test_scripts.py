@@ -343,7 +343,19 @@ def test_ctrl_c_reaches_the_first_script(tmp_path, floors):
     done.send_signal(signal.SIGINT)
     output, errors = done.communicate(timeout=300)
     assert (done.returncode, output) == (130, "saves\n"), errors
-    assert ".safetensors" in errors and "Traceback" not in errors
+    assert ".safetensors" in errors and "Traceback" not in errors and "may be missing" not in errors
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["Ctrl+C", "SIGTERM"])
+def test_the_run_says_that_a_stop_has_cut_the_main_script_short(tmp_path, number):
+    (tmp_path / "train.py").write_text(INTERRUPTED.replace("1000", "10").replace("KeyboardInterrupt", "ValueError"))
+    run = start_script("train.py", options=["-np", 1], cwd=tmp_path)
+    wait_for_file(run, tmp_path, "trains")
+    run.send_signal(number)
+    errors = run.communicate(timeout=300)[1]
+    assert run.returncode == 128 + number and "its files may be missing" in errors, errors
+    assert "has failed" not in errors and "Traceback" not in errors
 
 
 @pytest.mark.full

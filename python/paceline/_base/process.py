@@ -46,8 +46,11 @@ class _Signals:
 _signals: _Signals | None = None
 
 
-class _Interrupted(KeyboardInterrupt, SystemExit):
-    """A script can catch this as Ctrl+C. If it does not, the process ends without a traceback."""
+class _Interrupted(SystemExit, KeyboardInterrupt):
+    """A script can catch this as Ctrl+C. If it does not, the process ends without a traceback.
+
+    SystemExit must be the first base, because only its constructor stores the exit code.
+    """
 
 
 class Preempted(SystemExit):
@@ -84,7 +87,7 @@ def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
         what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else of_run
         logger.warning("paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", why.value.decode(errors="replace")))
     if run_code.value == _TERMINATED and is_main:  # With the exit code 0, the script would seem to have reached its end.
-        return Preempted(code) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
+        return Preempted(_TERMINATED) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and is_main else SystemExit(code)
 
 
