@@ -99,7 +99,7 @@ def test_harmless_differences_are_not_stated(first, second):
         ({}, {"bias_lr": 0.3, "steps": 5}, "the initial_lr in the groups of Adam"),
         ({}, {"betas": (0.9, 0.99)}, "the betas of Adam"),
         ({}, {"schedule": cycle}, "the scheduler"),
-        ({"schedule": cycle}, {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)}, "the schedule_phases of OneCycleLR"),
+        ({"schedule": cycle}, {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)}, "the argument pct_start of OneCycleLR"),
         ({"schedule": warm_up(10)}, {"schedule": warm_up(20)}, "the factor of LambdaLR at step 5"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

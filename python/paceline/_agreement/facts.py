@@ -220,6 +220,8 @@ def _schedule_facts(schedulers: Sequence[Any]) -> Iterator[Fact]:
         if not type(scheduler).__module__.startswith("torch.optim."):  # Nobody knows which of its attributes are its state.
             keys &= inspect.signature(type(scheduler).__init__).parameters.keys() if getattr(scheduler, "last_epoch", 0) <= 0 else set()
             arguments = arguments if getattr(scheduler, "last_epoch", 0) <= 0 else {}
+        if arguments:  # They say the same as this list of OneCycleLR, in words that the user knows.
+            keys.discard("schedule_phases")
         for key in sorted(keys):
             yield from _setting("schedule", f"the {key} of {name}", [values[key]])
         for function in values.get("lr_lambdas", ())[:1]:  # Transformers keeps the numbers of steps in a functools.partial.
