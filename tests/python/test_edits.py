@@ -101,6 +101,20 @@ def test_a_scheduler_that_follows_a_metric_keeps_its_state_and_gets_the_new_sett
     assert (scheduler.cooldown, scheduler.last_epoch, scheduler.best, scheduler.get_last_lr()) == (2, 5, 1, [0.05])
 
 
+@pytest.mark.filterwarnings("ignore:Detected call", "ignore:Seems like")
+def test_an_edit_does_not_bring_back_a_scheduler_that_a_hook_has_replaced():
+    def with_later_scheduler(**edit):
+        script = Script("cosine", **edit)
+        script.scheduler = schedulers.ExponentialLR(script.optimizer, 0.5)
+        script.replica.schedules[:] = [Schedule(script.scheduler, lambda: False, lambda: False)]
+        return script
+
+    first = with_later_scheduler()
+    first.train(2)
+    assert with_later_scheduler(length=19).resume(first.save()).train(1)[0] == pytest.approx(0.025)
+    assert with_later_scheduler(lr=0.01).resume(first.save()).train(1)[0] == pytest.approx(0.0025)
+
+
 def test_a_machine_that_may_differ_takes_the_settings_of_the_run_and_passes_their_origin_on():
     other = Script("none", lr=5, rank=1, accept_difference="optimizer").resume(Script("none").save())
     assert other.train(1)[0] == 0.1

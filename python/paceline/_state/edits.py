@@ -57,6 +57,7 @@ class _FirstSettings:
 
     def __init__(self, optimizer: Optimizer, schedules: Sequence[Schedule]) -> None:
         self._optimizer = optimizer
+        self._present = schedules  # A framework's hook may replace a scheduler in this list.
         self._schedules = [one for one in schedules if _belongs_to(one.scheduler, optimizer)]
         self._schedulers = [inner for one in self._schedules for inner in _with_parts(one.scheduler)]
         self._shared = set(map(id, [optimizer.param_groups, *optimizer.param_groups]))  # A scheduler may refer to these.
@@ -79,14 +80,15 @@ class _FirstSettings:
             has_other_schedule |= bool(keys - self._optimizer.defaults.keys())  # A scheduler has added such keys, as `initial_lr`.
             if (rate := self.record["rates"][number]) != (old := other["rates"][number]):
                 _set_rate(group, rate * _number(group["lr"]) / old if old else rate)
-        if has_other_schedule and len(self._schedules) == 1 and self._schedules[0].is_repeatable:
+        present = [one for one in self._present if _belongs_to(one.scheduler, self._optimizer)]
+        if has_other_schedule and present == self._schedules and len(present) == 1 and present[0].is_repeatable:
             self._replay(self._schedules[0])
         elif has_other_schedule:
             self._put_back_attributes(other)
         return has_other_schedule
 
     def _put_back_attributes(self, other: Values) -> None:
-        """The script gives its scheduler a metric or a position, or decides which of several steps. So their state stays."""
+        """The script gives its scheduler a metric or a position, or chooses among several schedulers. So their state stays."""
         for scheduler, first, own, old in zip(self._schedulers, self._attributes, self.record["attributes"], other["attributes"]):
             vars(scheduler).update(self._copy({key: first[key] for key in _other_keys(own, old)}))
             _compat.refresh_last_rates(scheduler)
