@@ -21,16 +21,17 @@ def describe(components: Components) -> dict[str, int]:
     return {"steps": max([0, *steps]), "writes": sum(_compat.count_writes(model.parameters()) for model in components.models)}
 
 
-def compare(own: dict[str, int], first: Any, counts_epochs: bool) -> str:
+def compare(own: dict[str, int], first: Any, counts_epochs: bool, is_resumed: bool) -> str:
     """Returns a warning, or an empty text. Raises InvalidArgument if a loop that counts its own epochs has begun at another step."""
     if not isinstance(first, dict) or own == first:
         return ""
     if counts_epochs and own["steps"] != first.get("steps"):
+        fix = advice.choose(
+            "after paceline.prepare(), loop over paceline.epochs(first, last) in place of range(first, last), and read no batch before",
+            "give all machines the same checkpoint",
+        )
         raise InvalidArgument(
-            "this script and the run's first one have not loaded the same checkpoint, so their loops would count different epochs",
-            advice.choose(
-                "after paceline.prepare(), loop over paceline.epochs(first, last) in place of range(first, last), and read no batch before",
-                "give all machines the same checkpoint",
-            ),
+            "this script has not loaded the same checkpoint as the one that began the run, so their loops would count different epochs",
+            f"{fix}. Or use only one of --resume and the script's own newer checkpoint" if is_resumed else fix,
         )
     return "the scripts have not loaded the same checkpoint, so their loops may count differently. Give it to all machines"

@@ -181,7 +181,7 @@ class Setup:
         run.require_same_steps(self.own_batching)
         if not self.has_own_loop or self.uses_run_epochs or self.phase.training or self.settings.policy:
             return ""
-        return origin.compare(self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint)
+        return origin.compare(self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint, self.settings.is_resumed)
 
     def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
         division = self.division
