@@ -103,3 +103,4 @@ def test_a_resume_refuses_other_data_and_follows_an_edit(tmp_path, engine):
     assert list(map(float, edited.stdout.split()[-2:])) == pytest.approx([epochs - 1, 0.001 / epochs])
     (reason,) = (reason["text"] for reason in summary["differences"] if reason["kind"] == "edit")
     assert "is 48 now, but 40" in reason and "is 0.001 now, but 0.1" in reason and summary["batches"] == 5 * epochs
+    assert any("list of arguments is not the same now" in doubt["text"] for doubt in summary["unchecked"]), summary

@@ -268,6 +268,11 @@ def _software_facts() -> Iterator[Fact]:
                 yield Fact("code", name, "", [_checksum_of_code(path)], is_decisive=not _is_installed(path))
 
 
+def of_arguments() -> Fact:
+    """People also edit a script through its arguments. These may hold a secret, so the fact has only their checksum."""
+    return Fact("code", "the script's list of arguments", "", [zlib.crc32(ascii(sys.argv[1:]).encode())], is_decisive=False)
+
+
 def _is_installed(path: pathlib.Path) -> bool:
     """Says whether a file is part of an installed package. The folder of an installed script also holds unrelated packages."""
     return not {"site-packages", "dist-packages"}.isdisjoint(path.parts)

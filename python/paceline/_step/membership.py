@@ -43,10 +43,13 @@ class Membership:
         own = origin.describe(components)
         withheld = setup.settings.withheld_topics
         found = facts.collect(components, None if "data" in withheld else setup.loader, epoch, setup.optimizer_settings)
+        is_fresh = facts.is_fresh(components)
+        if is_fresh and not setup.settings.is_remote:  # An argument may name the script's own checkpoint, or another machine's folder.
+            found.append(facts.of_arguments())
         self._facts = [fact for fact in found if fact.topic not in withheld]
         is_augmented = any(fact.name.startswith(AUGMENTED) for fact in self._facts)
         settings = {topic: {fact.name: fact.value for fact in self._facts if fact.topic == topic} for topic in _SETTINGS}
-        is_editable = facts.is_fresh(components) and set(_SETTINGS).isdisjoint(withheld)
+        is_editable = is_fresh and set(_SETTINGS).isdisjoint(withheld)
         return dataclasses.replace(setup, origin=own, is_augmented=is_augmented, editable_settings=settings if is_editable else None)
 
     def join(self, setup: Setup, replica: Replica) -> Backend:
