@@ -70,11 +70,16 @@ TEST(AgentTest, OnlyASecondCtrlCEndsARunAtOnce) {
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
 }
 
+void stop_coordinator(Rig& rig, ExitCode exit_code) {
+  rig.say(0, kCoordinator, Stop{exit_code});
+  rig.end(0, kCoordinator, to_int(exit_code));
+}
+
 // Returns a run whose coordinator has saved and ended after this signal.
-Rig stopped_by(const Signalled& signal, std::uint32_t hosts = 1) {
-  Rig rig = training(hosts);
+Rig stopped_by(const Signalled& signal) {
+  Rig rig = training(1);
   rig.give(0, signal);
-  rig.end(0, kCoordinator, to_int(signal.exit_code));
+  stop_coordinator(rig, signal.exit_code);
   return rig;
 }
 
@@ -119,7 +124,7 @@ TEST(AgentTest, AnotherHostWaitsForItsMainScriptUnlessTheEndIsForced) {
     ASSERT_EQ(rig.map(0).main_worker, 2U);
     rig.give(0, kCtrlC);
     rig.run(1s);
-    is_forced ? rig.give(0, kCtrlC) : rig.end(0, kCoordinator, 130);
+    is_forced ? rig.give(0, kCtrlC) : stop_coordinator(rig, ExitCode::Interrupted);
     rig.give(1, Signalled{ExitCode::Terminated, "a scheduler signals all nodes"});
     rig.run(60s);
     EXPECT_EQ(exit_of(rig, 0), ExitCode::Interrupted);
@@ -146,6 +151,7 @@ TEST(AgentTest, ARunFailsIfItsMainWorkerIsLostAfterTheOthersHaveLeftTheirLoop) {
 TEST(AgentTest, AHostWhoseScriptsHaveEndedDoesNotEndWellWithoutTheMainScript) {
   Rig rig = training(2, {.is_script = true, .engine = Engine::Lockstep});
   for (const std::uint32_t rank : {2U, 3U}) rig.end(1, worker(rank), 0);
+  rig.run(60s);
   rig.hosts[0].is_off = true;
   rig.run(30s);
   ASSERT_EQ(exit_of(rig, 1), std::nullopt);

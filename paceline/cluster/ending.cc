@@ -142,13 +142,16 @@ void Ending::consider_leaving() {
   const std::optional<ExitCode> outcome = workers_.outcome();
   // After the run has dismissed its workers, it may still save and evaluate for a long time.
   if (!outcome || workers_.heard_end()) return idle_since_.reset();
-  // The exit code 0 would hide that the run may have lost its main script.
-  const bool misses_main = alone_since_ || !map.host_of(worker_node({map.main_worker}));
-  if (outcome == ExitCode::Ok && parts_.options.is_script && misses_main) return;
   // The main script usually ends at about the same time, and may need this host's shards.
   idle_since_ = idle_since_.value_or(turn.now);
   const bool waits = outcome == ExitCode::Ok || has_main_worker();
   if (waits && !turn.has_come(*idle_since_ + kScriptGrace)) return;
+  // The exit code 0 would come too early, because the main script may yet be lost before it saves.
+  if (outcome == ExitCode::Ok && parts_.options.is_script && map.stage != Stage::New) {
+    if (!std::exchange(has_said_idle_, true))
+      turn.notify("this machine's scripts have ended. It waits for the end of the run");
+    return;
+  }
   turn.notify(
       outcome == ExitCode::Ok
           ? "this machine leaves the run, because its workers have finished"

@@ -76,6 +76,7 @@ class Ending {
   std::optional<Time> alone_since_;  // Start of the time without a leader.
   bool has_said_alone_ = false;
   std::optional<Time> idle_since_;  // Start of the time without local workers.
+  bool has_said_idle_ = false;
   std::optional<Leave> leave_;
   std::optional<Close> close_;
   bool has_exited_ = false;
