@@ -283,7 +283,8 @@ std::optional<RunState> Recovery::finish() {
     }
     if (recodes_) publish_first({});
   }
-  count_lost_samples(are_servers_new);
+  // An earlier coordinator may have given new servers their model, and died before it trained.
+  count_lost_samples(furthest.decided == 0);
   plan_superstep();
   return std::move(state_);
 }

@@ -66,7 +66,15 @@ std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register
   if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
   if (std::exchange(has_examined_servers_, true)) return std::nullopt;
   if (recovery_.do_servers_disagree()) return servers_disagree();
-  if (!recovery_.have_servers_trained()) return std::nullopt;
+  const Checkpoint* const own = options_.history.resume.get();
+  if (!recovery_.have_servers_trained()) {
+    restored_ = own != nullptr ? own->samples : 0;
+    return std::nullopt;
+  }
+  if (message.decided == 0) {  // An earlier coordinator has restored them, and died.
+    if (own != nullptr && own->samples > message.progress.samples) return servers_disagree();
+    restored_ = message.progress.samples;
+  }
   options_.history.resume = nullptr;
   roster_.forget_checkpoint();
   return std::nullopt;
@@ -93,12 +101,8 @@ Startup::Outcome Startup::advance() {
 // New servers must not begin with an older model than another machine has on its disk. The agent
 // fetches that checkpoint for the next coordinator, or gives up on it.
 bool Startup::awaits_checkpoint() {
-  const Checkpoint* const own = options_.history.resume.get();
-  const std::uint64_t samples = own != nullptr ? own->samples : 0;
-  const bool are_servers_new =
-      has_examined_servers_ && (own != nullptr || !recovery_.have_servers_trained());
-  const bool awaits = are_servers_new && roster_.machines().has_newer_checkpoint(samples);
-  metrics_.stats().checkpoints.awaits_beyond = awaits ? std::optional(samples) : std::nullopt;
+  const bool awaits = restored_ && roster_.machines().has_newer_checkpoint(*restored_);
+  metrics_.stats().checkpoints.awaits_beyond = awaits ? restored_ : std::nullopt;
   return awaits;
 }
 

@@ -70,6 +70,7 @@ class Startup {
   Quorum quorum_{options_.quorum, roster_.machines()};
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   bool has_examined_servers_ = false;
+  std::optional<std::uint64_t> restored_;  // Samples of the model with which new servers begin.
   Time waits_since_{};
   Reminder reminder_;
 };

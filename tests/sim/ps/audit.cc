@@ -78,14 +78,12 @@ std::string Audit::follow_fallback(const protocol::Message& message) {
   if (!fallback_ || (decide == nullptr && !std::holds_alternative<protocol::Initialise>(message)))
     return {};
   const Fallback fallback = *std::exchange(fallback_, std::nullopt);
-  const auto has_trained = [&](Pid pid) {
-    return is_current(processes_[pid]) && server_of(processes_[pid]).version() > 0;
+  const auto has_trained = [&](const TestProcess& process) {
+    return process.is_alive && process.node.role == Role::Server && is_current(process) &&
+           server_of(process).version() > 0;
   };
-  if (decide != nullptr &&
-      (decide->number > 1 ||
-       std::ranges::any_of(topology_.processes_at(server_node(0)), has_trained))) {
+  if (decide != nullptr && (decide->number > 1 || std::ranges::any_of(processes_, has_trained)))
     return {};
-  }
   return updates_.rolled_back(fallback.model.get(), fallback.whole.get());
 }
 

@@ -490,10 +490,10 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
-  if (is_own_step) {  // SGD may fall back as far as 1/M.
+  if (is_own_step) {  // SGD clips a large gradient, so it may move by less.
     const double most = std::min(1.0, 2 * share);
     const double given = is_corrected ? backdating.share : static_cast<double>(update.lr) / base;
-    share = adam_ ? most : std::clamp(given, share, most);
+    share = adam_ ? most : std::min(given, most);
   }
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("promise 2: a share of ", share, " is backdated as ", backdating.share);
@@ -506,7 +506,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
       code_ ? !may_be_rest : (scenario_.policy == "bsp" && is_calm_ && update.weight > 0);
   const double least =
       is_whole ? 1 : std::min(1.0, static_cast<double>(update.weight) / static_cast<double>(whole));
-  if (share < least - 1e-6 || share > 1) {
+  if (std::max<double>(share, update.share) < least - 1e-6 || share > 1) {
     return cat("promise 2: an update that weighs ", update.weight, " has a share of ", share);
   }
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
