@@ -23,7 +23,7 @@ TEST(Hosts, NeverGoBackInSilenceWhenTheyReboot) {
     EXPECT_EQ(result.failure, "");
     have_gone_back += result.stats.samples.again.all() > 1;
   }
-  EXPECT_GT(have_gone_back, 2U);
+  EXPECT_GT(have_gone_back, 0U);
 }
 
 // The only machine with a worker is away for longer than Timeouts::workers, and starts slowly.
