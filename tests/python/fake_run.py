@@ -78,14 +78,15 @@ class FakeRun:
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
-    def train(self, script, workers):
+    def train(self, script, workers, **settings):
         """Returns what `script(session)` returns on each worker."""
         results = [None] * workers
 
         def work(rank):
             with self.baton:
                 try:
-                    results[rank] = script(Session(Settings(rank=rank, exact=self.exact), lambda *arguments: FakeBackend(self, *arguments)))
+                    own = Settings(rank=rank, exact=self.exact, **settings)
+                    results[rank] = script(Session(own, lambda *arguments: FakeBackend(self, *arguments)))
                 except BaseException as error:
                     self.errors.append(error)
                 self.baton.notify_all()

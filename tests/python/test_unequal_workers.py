@@ -81,7 +81,7 @@ def test_a_text_that_a_joiner_keeps_reaches_the_verdict(stages):
             model(batch).mean().backward()
             optimizer.step()
 
-    (run := FakeRun(lambda _: [5, 3])).train(script, 2)
+    (run := FakeRun(lambda _: [5, 3])).train(script, 2, accept_difference="optimizer")
     assert ((Effect.UNCHECKED, "kept_state") in run.findings) == ("cold" in stages)
 
 

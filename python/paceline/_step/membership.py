@@ -30,6 +30,11 @@ def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
     return PolicyBackend(setup.settings, enrollment, replica)
 
 
+def _accepts_other_settings(setup: Setup) -> bool:
+    """If the machines' settings may differ, each worker must take the replica's. So no edit of them can take effect."""
+    return not set(_SETTINGS).isdisjoint(setup.settings.accepted_topics)
+
+
 class Membership:
     """Holds the process's one connection, which outlasts its trainings. Each training calls `describe` and then `join`."""
 
@@ -49,7 +54,7 @@ class Membership:
         self._facts = [fact for fact in found if fact.topic not in withheld]
         is_augmented = any(fact.name.startswith(AUGMENTED) for fact in self._facts)
         settings = {topic: {fact.name: fact.value for fact in self._facts if fact.topic == topic} for topic in _SETTINGS}
-        is_editable = is_fresh and set(_SETTINGS).isdisjoint(withheld)
+        is_editable = is_fresh and not _accepts_other_settings(setup)
         return dataclasses.replace(setup, origin=own, is_augmented=is_augmented, editable_settings=settings if is_editable else None)
 
     def join(self, setup: Setup, replica: Replica) -> Backend:
@@ -74,7 +79,8 @@ class Membership:
 
     def enroll(self, setup: Setup, replica: Replica) -> Backend:
         # Nobody knows how the settings of parameters that the script has added later follow from the first ones.
-        stated = [dataclasses.asdict(fact) | ({"is_editable": False} if setup.phase.growth else {}) for fact in self._facts]
+        is_fixed = setup.phase.growth or _accepts_other_settings(setup)
+        stated = [dataclasses.asdict(fact) | ({"is_editable": False} if is_fixed else {}) for fact in self._facts]
         profile = {"machine": environment.machine_name(), "facts": stated, "accepted": setup.settings.accepted_topics}
         enrollment = setup.enrollment(profile, replica)
         if self._enrolled:
