@@ -244,6 +244,8 @@ class Cluster {
   ~Cluster() {
     servers_.clear();
     workers_.clear();
+    // An evaluator that has not joined by the end never hears of it. In a run, its agent stops it.
+    if (evaluator_) evaluator_->driver().post(core::StopRequested{ExitCode::Ok, "the test ends"});
     evaluator_.reset();
     coordinator_.reset();
     fs::remove_all(folder_);
