@@ -8,11 +8,11 @@ from conftest import NO_TAKEOVER, run_script
 
 # Each sample has a weight of its own, which counts how often the sample was trained.
 SCRIPT = """
-import json, os, pathlib, signal, sys
+import json, os, pathlib, signal
 import torch
 import paceline
 
-epochs, has_faults = int(sys.argv[1]), len(sys.argv) > 2
+epochs, has_faults = int(os.environ.get("EPOCHS", 10**6)), "EPOCHS" not in os.environ
 loader = torch.utils.data.DataLoader(range(80), batch_size=8, shuffle=True)
 model = torch.nn.Embedding(80, 1, _weight=torch.zeros(80, 1))
 optimizer = torch.optim.SGD(model.parameters(), lr=1, maximize=True)
@@ -39,7 +39,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     (tmp_path / "train.py").write_text(SCRIPT)
     run = tmp_path / "runs/latest"
     options = ["-np", 2, "--split-batches", "on", "--local-steps", 1, *NO_TAKEOVER]
-    stopped = run_script("train.py", 10**6, "faults", options=options, cwd=tmp_path)
+    stopped = run_script("train.py", options=options, cwd=tmp_path)
     assert stopped.returncode == 130, stopped.stderr
     first = json.loads((run / "summary.json").read_text())
     assert [failure["role"] for failure in first["failures"]] == ["coordinator"] and first["exact"]
@@ -48,14 +48,14 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert "training loss of epoch 2: 2 (all workers)" in stopped.stderr.partition("own sums")[2], stopped.stderr
 
     epochs = first["batches"] // 10 + 2
-    resumed = run_script("train.py", epochs, options=["--resume", "latest", "-np", 1], cwd=tmp_path)
+    resumed = run_script("train.py", options=["--resume", "latest", "-np", 1], cwd=tmp_path, EPOCHS=str(epochs))
     assert resumed.returncode == 0, resumed.stderr
     second = json.loads((run / "summary.json").read_text())
     assert second["ledger"]["before"] == first["batches"] >= 30 and second["exact"], resumed.stderr
     assert (second["batches"], second["samples"], second["samples_owed"]) == (10 * epochs, 80 * epochs, 0)
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [epochs] * 80
-    again = run_script("train.py", epochs, options=["--resume", "latest"], cwd=tmp_path)
+    again = run_script("train.py", options=["--resume", "latest"], cwd=tmp_path, EPOCHS=str(epochs))
     assert again.returncode == 0 and "no steps were left" in again.stderr, again.stderr
     assert "new optimizer" not in again.stderr + resumed.stderr
 
