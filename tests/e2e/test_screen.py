@@ -7,27 +7,27 @@ from conftest import NO_TAKEOVER, run_script
 
 pytestmark = pytest.mark.full
 
-SCRIPT = """import sys, torch, paceline
+SCRIPT = """import os, torch, paceline
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.SGD(model.parameters(), 0.1)
 loader = torch.utils.data.DataLoader(torch.randn(160, 4), 16)
-if "fsdp" in sys.argv:
+if "fsdp" in os.environ["WORDS"]:
     from torch.distributed.fsdp import fully_shard
     fully_shard(model)
 model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for epoch in paceline.epochs(3):
     for batch in loader:
         optimizer.zero_grad()
-        loss = torch.nn.functional.dropout(model(batch), 0.1, "dropout" in sys.argv).square().mean()
+        loss = torch.nn.functional.dropout(model(batch), 0.1, "dropout" in os.environ["WORDS"]).square().mean()
         loss.backward()
         optimizer.step()
-    paceline.log({"loss": "text" if "text" in sys.argv else loss})
+    paceline.log({"loss": "text" if "text" in os.environ["WORDS"] else loss})
 """
 
 
 def run(folder, *words, options=("-np", 2, "--local-steps", 1, *NO_TAKEOVER)):
     (folder / "train.py").write_text(SCRIPT)
-    done = run_script("train.py", *words, options=list(options), cwd=folder)
+    done = run_script("train.py", options=list(options), cwd=folder, WORDS=" ".join(words))  # Other arguments would be an edit.
     return done, json.loads((folder / "runs/latest/summary.json").read_text())
 
 

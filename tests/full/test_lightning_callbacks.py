@@ -165,6 +165,11 @@ def test_a_script_may_register_an_average_for_its_second_fit(fit_in):
     assert session.components.averages == [average]
 
 
+class OwnFinetuning(callbacks.BaseFinetuning):
+    def freeze_before_training(self, module):
+        self.freeze(module.backbone)
+
+
 @pytest.mark.parametrize(
     "callback, policy",
     [
@@ -173,7 +178,7 @@ def test_a_script_may_register_an_average_for_its_second_fit(fit_in):
         (callbacks.SpikeDetection(), ""),
         (callbacks.StochasticWeightAveraging(0.01), ""),
         (callbacks.BackboneFinetuning(2), "asp"),
-        (callbacks.BaseFinetuning(), "asp"),
+        (OwnFinetuning(), "asp"),
     ],
     ids=lambda value: value if isinstance(value, str) else type(value).__name__,
 )
