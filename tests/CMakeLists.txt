@@ -6,7 +6,10 @@ add_subdirectory(sim)
 add_executable(try_quorum)
 paceline_sources(try_quorum ../examples/policies/quorum.cc ../examples/policies/try_quorum.cc)
 target_link_libraries(try_quorum PRIVATE paceline_compare)
-set(helpers try_quorum optim_reference quick_worker)
+set(helpers try_quorum optim_reference quick_worker audit_judge)
+
+add_executable(audit_judge device/audit_judge.cc)
+target_link_libraries(audit_judge PRIVATE paceline_lockstep)
 
 add_executable(optim_reference optim/optim_reference.cc)
 target_link_libraries(optim_reference PRIVATE paceline_optim)

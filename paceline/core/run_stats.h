@@ -225,6 +225,7 @@ struct AuditStats {
   std::uint64_t failed = 0;
   std::optional<protocol::Range> shared = {};  // Shared steps since the last audit with a result.
   std::string doubt = {};                      // Why the last audit has no result, or empty.
+  double tolerance = 0;  // Largest relative error that a passed audit would have accepted.
   bool operator==(const AuditStats&) const = default;
 };
 

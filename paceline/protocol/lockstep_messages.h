@@ -209,6 +209,9 @@ struct Audit {
   struct Task {
     std::uint32_t index = 0;
     Range range;  // Positions in the window.
+    // Only controls use the next fields (lockstep/audit/readings.h).
+    std::uint8_t swaps = 0;  // Bit 0 replaces the first third of the samples, and bit 1 the second.
+    double dither = 0;       // Largest relative change of each matrix product.
     bool operator==(const Task&) const = default;
   };
   std::uint64_t number = 0;  // 0: no audit. Tasks then only warm a worker up, and time it.
@@ -231,10 +234,12 @@ struct Sketch {
   std::uint64_t audit = 0;
   std::uint32_t task = 0;
   std::vector<Entry> entries = {};  // One for each exchange that the window would have had.
-  double tolerance = 0;             // Relative error that the worker's rounding explains.
+  double tolerance = 0;             // Relative error of rounding that no layer has amplified.
   std::uint64_t draws = 0;          // Hash of the random generators after the pass.
   std::uint64_t nanoseconds = 0;
   bool has_low_rank = false;  // Most weights are in layers that get one row for each sample.
+  double roundoff = 0;  // Unit roundoff of the pass's coarsest arithmetic, or 0 from float32 on.
+  std::uint64_t shapes = 0;  // Hash of the sizes of the layers' inputs.
   bool operator==(const Sketch&) const = default;
 };
 

@@ -218,7 +218,8 @@ inline std::string_view validate(const Sketch::Entry& entry) {
                  "a sketch that is too large");
 }
 inline std::string_view validate(const Sketch& sketch) {
-  return require(sketch.entries.size() <= 16 && sketch.tolerance <= 0.1, "a sketch out of range");
+  return require(sketch.entries.size() <= 16 && sketch.tolerance <= 0.1 && sketch.roundoff <= 0.01,
+                 "a sketch out of range");
 }
 inline std::string_view validate(const Placement& placement) {
   return require(placement.backend.size() <= 64, "a text that is too long");

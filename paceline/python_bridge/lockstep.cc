@@ -211,9 +211,9 @@ class SharedWorker {
   void send(protocol::Sketch sketch) PACELINE_EXCLUDES(mutex_) {
     use([&](Worker& worker) {
       const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;
-      for (const auto& [index, range] : worker.script().assignment.audit.tasks) {
-        if (index == sketch.task)
-          sketch.nanoseconds = std::max(sketch.nanoseconds, of_one * range.count);
+      for (const protocol::Audit::Task& task : worker.script().assignment.audit.tasks) {
+        if (task.index == sketch.task)
+          sketch.nanoseconds = std::max(sketch.nanoseconds, of_one * task.range.count);
       }
       worker.link().send(std::move(sketch));
     });
@@ -390,7 +390,9 @@ protocol::Sketch sketch_of(const char* text) {
                           .tolerance = fields.at("tolerance"),
                           .draws = fields.at("draws"),
                           .nanoseconds = fields.at("nanoseconds"),
-                          .has_low_rank = fields.at("has_low_rank")};
+                          .has_low_rank = fields.at("has_low_rank"),
+                          .roundoff = fields.at("roundoff"),
+                          .shapes = fields.at("shapes")};
   for (const json& entry : fields.at("entries"))
     sketch.entries.push_back({entry.at(0), floats(entry.at(1)), floats(entry.at(2))});
   return sketch;
@@ -401,8 +403,8 @@ std::string assignment_json(Worker& worker) {
   json parts = json::array();
   for (const protocol::Range& part : assignment.parts) parts.push_back({part.begin, part.count});
   json tasks = json::array();
-  for (const auto& [index, range] : assignment.audit.tasks)
-    tasks.push_back({index, range.begin, range.begin + range.count});
+  for (const auto& [index, range, swaps, dither] : assignment.audit.tasks)
+    tasks.push_back({index, range.begin, range.begin + range.count, swaps, dither});
   json sketches = json::array();
   for (const auto& [tensor, shape] : assignment.sketches)
     sketches.push_back({tensor, shape.columns, shape.rows});

@@ -188,6 +188,7 @@ std::string audits_text(const core::RunStats& stats) {
   if (audits.passed + audits.failed == 0) return "";
   if (audits.passed == 0 && !audits.shared) return " (an audit has kept the steps whole)";
   std::string text = cat(" (", audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
+  if (audits.tolerance >= 0.01) text += cat(" within ", fixed(100 * audits.tolerance, 0), " %");
   if (audits.failed > 0) text += cat(", ", audits.failed, " failed");
   if (audits.failed == 0 && audits.shared) text += cat(", up to step ", audits.shared->begin);
   return text + ")";
@@ -353,6 +354,8 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["samples_owed"] = or_null(samples_owed(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
   out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
+  out["audit_tolerance"] =
+      split && split->audits.passed > 0 ? Json(split->audits.tolerance) : Json();
   out["audits"] =
       split ? Json{{"passed", split->audits.passed}, {"failed", split->audits.failed}} : Json();
   out["collective_exchanges"] = split ? Json(split->collective_exchanges) : Json();

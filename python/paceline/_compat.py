@@ -119,12 +119,13 @@ def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], 
 
 
 class OperatorMode(TorchDispatchMode):
-    """A dispatch mode that gets the arguments of each operator that may draw, by name. All other operators pass through."""
+    """A dispatch mode that gets the arguments of each operator that `selects` accepts, by name. All other operators pass through."""
 
     supports_higher_order_operators = True
 
-    def __init__(self) -> None:
+    def __init__(self, selects: Callable[[Any], bool]) -> None:
         super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
+        self._selects = selects
         mode: Any = type(self)
         for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
             _pass_through(operator, mode)
@@ -140,7 +141,7 @@ class OperatorMode(TorchDispatchMode):
 
     def __torch_dispatch__(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
-        if not _may_draw(operator):
+        if not self._selects(operator):
             return operator(*args, **kwargs)
         defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
 
@@ -157,11 +158,18 @@ def _pass_through(operator: Any, mode: Any) -> None:
 
 
 @functools.cache
-def _may_draw(operator: Any) -> bool:
+def may_draw(operator: Any) -> bool:
     """The fused kernels of other packages lack the tag."""
     if not isinstance(operator, torch._ops.OpOverload):
         return False
     return torch.Tag.nondeterministic_seeded in operator.tags or "dropout" in str(operator._schema)
+
+
+@functools.cache
+def is_product(operator: Any) -> bool:
+    """Says whether the operator multiplies matrices, and returns a new tensor."""
+    names = ("mm", "addmm", "bmm", "baddbmm", "convolution", "_convolution", "_cudnn_rnn", "miopen_rnn", "mkldnn_rnn_layer")
+    return str(operator) in [f"aten.{name}.default" for name in names]
 
 
 def without_operator_modes() -> contextlib.AbstractContextManager[object]:
@@ -183,11 +191,11 @@ def graph_nodes(roots: Iterable[Any], goes_on: Callable[[Any], bool] = bool) -> 
     return found
 
 
-def may_have_16_bits(node: Any) -> bool:
-    """Says whether this node of an autograd graph has a 16-bit result, or hides compiled code on a GPU. PyTorch 2.4 does not tell."""
-    results: Sequence[Any] = getattr(node, "_input_metadata", ())
-    is_hidden = node.name().startswith("CompiledFunction") and torch.cuda.is_initialized()
-    return is_hidden or any(result.dtype.itemsize < 4 for result in results)
+def result_types(node: Any) -> list[torch.dtype]:
+    """Returns the dtypes that a node of an autograd graph has computed. PyTorch 2.4 does not tell."""
+    if node.name().startswith("CompiledFunction") and torch.cuda.is_initialized():
+        return [torch.bfloat16]  # Compiled code may hide it.
+    return [result.dtype for result in getattr(node, "_input_metadata", ())]
 
 
 def divides_by(node: Any, divisor: torch.Tensor) -> bool:

@@ -9,7 +9,20 @@ import weakref
 
 import conftest
 import torch
-from paceline._base.backend import Assignment, Audit, DecisionsArrived, Effect, Part, PartRule, Pause, Reason, Tally, AuditResult, Vote
+from paceline._base.backend import (
+    Assignment,
+    Audit,
+    AuditTask,
+    DecisionsArrived,
+    Effect,
+    Part,
+    PartRule,
+    Pause,
+    Reason,
+    Tally,
+    AuditResult,
+    Vote,
+)
 from paceline._base.clock import clock
 from paceline._agreement.batching import Batching
 from paceline._state import instances
@@ -145,7 +158,7 @@ class FakeBackend:
         self.units, self.can_add_dry_runs, grain = enrollment.units, enrollment.auditing.can_add_dry_runs, enrollment.grain
         size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.least))
         cut = max(enrollment.least, size // 3)
-        self.tasks = [(0, 0, size), (1, 0, cut), (2, cut, size)]
+        self.tasks = [AuditTask(0, 0, size), AuditTask(1, 0, cut), AuditTask(2, cut, size)]
         self.begin_phase(enrollment, replica)
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))
         self.is_in, self.exchanges, self.tries, self.is_pinned, self.is_void = self.rank == 0, 0, 0, False, False
@@ -161,7 +174,7 @@ class FakeBackend:
             return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, self.tasks))
         if self.rank and self.calibrations < run.calibrations:
             self.calibrations += 1
-            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(0, [(0, 0, 2), (1, 0, 4), (2, 0, 2)]))
+            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(0, [AuditTask(0, 0, 2), AuditTask(1, 0, 4), AuditTask(2, 0, 2)]))
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
             run_epoch, state, weights = run.snapshots[self.step]

@@ -5,9 +5,10 @@ import pytest
 import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
-from paceline._base.backend import Audit, Effect, Pause, Reason, AuditResult
+from paceline._base.backend import Audit, AuditTask, Effect, Pause, Reason, AuditResult
 from paceline._base.clock import clock
 from paceline._data import contrast
+from paceline._data.draws import Draws
 from paceline._state.stash import WeightStash
 from paceline._state.tensors import FlatModel
 from paceline._step.watchers.sketch import sketch
@@ -187,7 +188,7 @@ def test_a_calibration_that_moves_an_average_needs_a_restore(monkeypatch):
         session.add_average([average := torch.zeros(2, 2)])
         train(session, backward=lambda loss, _: (loss.backward(), average.add_(session.should_step())), depends_on_iteration_count=False)
 
-    orders, usual = [Pause(Reason.AUDIT, 2, audit=Audit(0, [(0, 0, 2)]))], FakeBackend.next
+    orders, usual = [Pause(Reason.AUDIT, 2, audit=Audit(0, [AuditTask(0, 0, 2)]))], FakeBackend.next
     monkeypatch.setattr(FakeBackend, "next", next_or_calibration)
     (run := FakeRun(lambda _: [16])).train(script, 1)
     assert (Effect.DIFFERENCE, "averaged_weights") in run.findings
@@ -298,6 +299,30 @@ def test_an_own_generator_is_admitted_but_a_fresh_seed_keeps_its_numbers():
     kept, draws = [], (Effect.DIFFERENCE, "random_draws")
     assert draws not in audit(loss=loss)[0].findings and all(torch.equal(numbers, kept[0]) for numbers in kept)
     assert draws in audit(loss=lambda model, x: mean(model, x + torch.rand((), generator=OWN)))[0].findings
+
+
+def test_the_dropout_of_a_gpu_changes_nothing_in_a_reading():
+    def make_state(rate, *_, **__):
+        assert rate > 0  # As in cuDNN.
+        return torch.zeros(1)
+
+    kernels, x = torch.library.Library("aten", "IMPL"), torch.ones(4, requires_grad=True)
+    kernels.impl("_cudnn_init_dropout_state", make_state, "CPU")
+    with Draws():
+        torch.ops.aten._cudnn_init_dropout_state(0.2, True, 1, dtype=torch.uint8, layout=torch.strided, device="cpu")
+        torch.native_dropout(x, 0.5, True)[0].square().sum().backward()
+    assert x.grad.tolist() == [2] * 4
+
+
+def test_cudnn_tunes_no_size_of_an_audit(monkeypatch):
+    def loss(model, x):
+        tunes[len(x)] = torch.backends.cudnn.benchmark
+        return mean(model, x)
+
+    tunes = {}
+    monkeypatch.setattr(torch.backends.cudnn, "benchmark", True)
+    audit("background", loss=loss)
+    assert tunes == {2: False, 4: False, 6: True, 10: True, 16: True}
 
 
 def test_the_stash_notices_a_forward_pass_that_changes_weights():

@@ -81,7 +81,7 @@ def test_rendezvous_handlers(monkeypatch):
 
 def test_nodes_with_16_bits():
     x = torch.ones(1, requires_grad=True)
-    assert _compat.may_have_16_bits(x.bfloat16().grad_fn) and not _compat.may_have_16_bits(x.exp().grad_fn)
+    assert _compat.result_types(x.bfloat16().grad_fn) == [torch.bfloat16]
 
 
 def test_compiling_can_be_switched_off():

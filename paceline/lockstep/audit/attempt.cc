@@ -34,7 +34,7 @@ void AuditAttempt::lay_out(std::uint64_t size) {
   size_ = size;
   const std::vector<protocol::Range> parts = cut_for_audit(size, team_.batch);
   is_extended_ = false;
-  readings_.clear();
+  std::erase_if(readings_, [](const auto& entry) { return entry.second.role != Control; });
   const AuditTeam::Auditor& fastest = team_.auditors.front();
   const bool trainer_helps =
       team_.can_add_dry_runs && fastest.slowdown > kSlow && !team_.reads_alone;
@@ -50,13 +50,33 @@ void AuditAttempt::lay_out(std::uint64_t size) {
   if (!team_.reads_alone) add(Reference, reference_reader_, {0, size}, windows_);
 }
 
-void AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range range,
-                       std::uint32_t from_window) {
+Reading& AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range range,
+                           std::uint32_t from_window) {
   for (const auto& [task, other] : readings_) {
     if (other.worker == worker) from_window = std::max(from_window, other.window + 1);
   }
-  readings_[tasks_++] = {role, worker, range, from_window};
   windows_ = std::max(windows_, from_window + 1);
+  return readings_[tasks_++] = {role, worker, range, from_window};
+}
+
+bool AuditAttempt::has_controls() const {
+  return std::ranges::any_of(
+      readings_, [](const auto& entry) { return entry.second.role == Reading::Role::Control; });
+}
+
+double AuditAttempt::roundoff() const {
+  double largest = 0;
+  for (const auto& [task, reading] : readings_) {
+    if (reading.sketch) largest = std::max(largest, reading.sketch->roundoff);
+  }
+  return largest;
+}
+
+void AuditAttempt::add_controls() {
+  const WorkerId reader = team_.auditors.front().id;
+  for (std::uint8_t swaps = 0; swaps < kSwaps; ++swaps)
+    add(Reading::Role::Control, reader, {0, size_}, windows_).swaps = swaps;
+  add(Reading::Role::Control, reader, {0, size_}, windows_).dither = roundoff();
 }
 
 // Under a framework such as Trainer, the workers keep no copy of the audited weights. The weights
@@ -86,7 +106,7 @@ AuditOrders AuditAttempt::next_orders() {
   for (const AuditTeam::Auditor& auditor : team_.auditors) orders[auditor.id] = {number_};
   for (const auto& [task, reading] : readings_) {
     if (reading.window >= first && reading.window < window_)
-      orders[reading.worker].tasks.push_back({task, reading.range});
+      orders[reading.worker].tasks.push_back({task, reading.range, reading.swaps, reading.dither});
   }
   return orders;
 }
@@ -130,8 +150,10 @@ std::vector<Reading> AuditAttempt::readings_for(WorkerId auditor) const {
     if (!pick(Part, part, auditor)) return {};
     pick(Repeat, part, found.back().worker);
   }
-  for (const auto& [task, one] : readings_) {
-    if (one.role == CrossCheck) found.push_back(one);
+  for (const Reading::Role role : {CrossCheck, Control}) {
+    for (const auto& [task, one] : readings_) {
+      if (one.role == role) found.push_back(one);
+    }
   }
   return found;
 }

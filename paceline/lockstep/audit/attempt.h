@@ -50,6 +50,8 @@ class AuditAttempt {
   const AuditTeam& team() const { return team_; }
   bool is_large() const { return size_ == largest_size(); }  // Its parts are like real ones.
   bool is_extended() const { return is_extended_; }
+  bool has_controls() const;
+  double roundoff() const;  // The largest one among the sketches so far.
   bool is_handed_out() const { return window_ == windows_; }
   bool is_trainer_free() const { return reference_reader_ != team_.trainer; }
 
@@ -64,13 +66,16 @@ class AuditAttempt {
   // Returns readings for compare(), one set for each auditor. It is empty if a sketch is missing.
   std::vector<std::vector<Reading>> complete() const;
 
+  // Adds the readings that tell rounding from a fault. They hold for the rest of the attempt.
+  void add_controls();
   void extend();  // Adds the repeats and cross-checks, which show why the parts differ.
   void enlarge() { lay_out(largest_size()); }  // Begins again with the whole batch.
 
  private:
   std::uint64_t largest_size() const;
   void lay_out(std::uint64_t size);
-  void add(Reading::Role role, WorkerId worker, protocol::Range range, std::uint32_t from_window);
+  Reading& add(Reading::Role role, WorkerId worker, protocol::Range range,
+               std::uint32_t from_window);
   std::vector<Reading> readings_for(WorkerId auditor) const;
 
   std::uint64_t number_;

@@ -28,6 +28,17 @@ std::string change_text(double error) {
              fixed(100 * error, error < kSmallError ? 2 : 1), " %");
 }
 
+protocol::Finding rounding_finding(const Comparison& found) {
+  const std::string text =
+      cat("rounding can explain that sharing has changed ", change_text(found.error),
+          ". The audit has compared the workers and the sizes of parts within ",
+          fixed(100 * found.limit, 0), " %");
+  if (found.evidence == Comparison::Evidence::Swaps)
+    return {FindingEffect::Difference, "rounding",
+            text + ", and has found that the samples of a batch do not affect each other"};
+  return {FindingEffect::Unchecked, "rounding", text + ", and could not rule out a smaller fault"};
+}
+
 }  // namespace
 
 std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
@@ -38,9 +49,11 @@ std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std:
   Comparison found{Mean};
   for (const std::vector<Reading>& readings : sets) {
     const Comparison own = compare(readings, largest_norm_, may_overflow);
-    if (own.result >= found.result) found = own;
+    if (std::pair(own.result, own.evidence) >= std::pair(found.result, found.evidence)) found = own;
     has_seen_count_ |= own.has_schedule;
   }
+  if (attempt.roundoff() > 0) rounding_ = std::max(rounding_, Rounding::Slight);
+  if (attempt.has_controls()) uncontrolled_error_ = 0;
   const double earlier_error = std::exchange(unrepeated_error_, 0);
   if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, earlier_error);
   if (found.result == Blind) {
@@ -58,6 +71,11 @@ std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std:
   const bool is_known = stats_.rule.audit_result == protocol::AuditResult::Close &&
                         found.result == PartsDiffer && found.error <= known_error;
   if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
+  if (attempt.roundoff() > 0 && !attempt.has_controls() && std::isfinite(found.error)) {
+    uncontrolled_error_ = found.error;
+    return AuditDecision{.next = AuditDecision::Next::Control,
+                         .doubt = kUnconfirmed + steps_in_doubt()};
+  }
   if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule)) {
     unrepeated_error_ = found.error;
     return AuditDecision{.next = AuditDecision::Next::Extend,
@@ -107,11 +125,18 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
   AuditDecision decision{
       .audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
       .doubt = attempt.is_trainer_free() ? kNotCompared : "",
-      .workers_agree = !attempt.is_trainer_free() && !attempt.team().reads_alone};
-  const double error = std::exchange(seen_error_, 0);
+      .workers_agree = !attempt.is_trainer_free() && !attempt.team().reads_alone,
+      .limit = found.limit};
+  if (found.evidence != Comparison::Evidence::Parts) {
+    rounding_ = Rounding::NeedsControls;
+    decision.findings.push_back(rounding_finding(found));
+  }
+  const bool is_clear = seen_error_ >= kClearError;
+  const double error =
+      std::max(std::exchange(seen_error_, 0), std::exchange(uncontrolled_error_, 0));
   const std::string text =
       cat("sharing has changed ", change_text(error), ", though not for other samples");
-  if (error >= kClearError) {
+  if (is_clear) {
     if (user_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
     const std::string hint = ". With --exact, each step would stay whole";
     decision.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});

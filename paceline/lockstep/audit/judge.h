@@ -14,7 +14,8 @@ namespace paceline::core::lockstep {
 // What follows from an attempt.
 struct AuditDecision {
   enum class Next : std::uint8_t {
-    Extend,   // The attempt goes on with repeats and cross-checks.
+    Control,  // The attempt goes on with the controls, because rounding may explain a difference.
+    Extend,   // It goes on with repeats and cross-checks.
     Enlarge,  // It goes on with the whole batch, and with parts like the real ones.
     Retry,    // A new attempt takes the next batch.
     End,      // The audit is over.
@@ -24,6 +25,7 @@ struct AuditDecision {
   std::vector<protocol::Finding> findings = {};
   std::string doubt = {};      // Why the shared steps are unchecked if the run ends now.
   bool workers_agree = false;  // Whether the audit has compared all its workers, and has passed.
+  double limit = 0;            // Of an audit that has passed, as in Comparison.
 };
 
 // Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
@@ -41,6 +43,10 @@ class AuditJudge {
   AuditJudge(const protocol::Enroll& script, const LockstepStats& stats, const UserChoices& user)
       : script_(script), stats_(stats), user_(user) {}
 
+  // What the audits have seen of arithmetic below float32.
+  enum class Rounding : std::uint8_t { None, Slight, NeedsControls };
+
+  Rounding rounding() const { return rounding_; }
   bool wants_large_parts() const { return suspicion_.has_value(); }
   bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
   // Returns null while sketches are missing. `step` is the first step of the attempt.
@@ -69,6 +75,8 @@ class AuditJudge {
   double harmless_error_ = 0;    // Error of small parts for which the real parts were close.
   double unrepeated_error_ = 0;  // Error that repeats of the same samples may still explain.
   double seen_error_ = 0;        // Largest error since the last result that nothing has explained.
+  double uncontrolled_error_ = 0;  // Error whose controls have not arrived.
+  Rounding rounding_ = Rounding::None;
   bool has_seen_count_ = false;
   double largest_norm_ = 0;
   int failures_ = 0;  // Attempts of this audit that have failed.

@@ -19,7 +19,7 @@ class Judging : public ::testing::Test {
     const AuditOrders orders = attempt.next_orders();
     const protocol::Range whole = orders.at(WorkerId{0}).tasks.back().range;
     for (const auto& [worker, order] : orders) {
-      for (const auto& [task, range] : order.tasks) {
+      for (const auto& [task, range, swaps, dither] : order.tasks) {
         const float gradient = range == whole ? 1 : 1 + error;
         attempt.take(worker,
                      {.audit = 1, .task = task, .entries = {{1, {gradient}}}, .tolerance = 1e-3});

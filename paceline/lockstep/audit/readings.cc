@@ -15,6 +15,12 @@ constexpr Field kGradient = &protocol::Sketch::Entry::gradient;
 constexpr double kLeastSize = 0.02;
 // Share of the movement between two windows that a straight line may fail to explain.
 constexpr double kCurvature = 0.25;
+// Limits for an error, over the change that dither makes. We have measured up to 1.0 for a whole
+// gradient. The few numbers of one group scatter more, and have reached 1.5.
+constexpr double kOverDither = 1.5;
+constexpr double kGroupOverDither = 3;
+// A larger relative error may hide a gross fault, even if rounding can explain it.
+constexpr double kLargestRounding = 0.25;
 
 // Sums of squares.
 struct Squares {
@@ -23,6 +29,9 @@ struct Squares {
   double movement = 0;
   double reference = 0;
 
+  bool is_within(double rounding) const {
+    return std::sqrt(error) <= rounding + kCurvature * std::sqrt(movement);
+  }
   void add(const Squares& other) {
     error += other.error;
     size += other.size;
@@ -33,7 +42,13 @@ struct Squares {
 
 struct Deviation {
   Squares total;
-  bool is_explained = true;  // by rounding, or by a smooth schedule in the loss
+  bool is_explained = true;            // by rounding, or by a smooth schedule in the loss
+  std::vector<double> of_groups = {};  // Relative errors, entry by entry.
+
+  double relative() const { return total.size > 0 ? std::sqrt(total.error / total.size) : 0; }
+  double of_group(std::size_t group) const {
+    return std::max(relative(), group < of_groups.size() ? of_groups[group] : 0);
+  }
 };
 
 // Compares the sum of some readings with the reference.
@@ -45,7 +60,9 @@ struct Comparer {
   double tolerance = 0;
   double earlier_norm = 0;
   bool may_overflow = false;
+  Deviation dither = {};  // Of the dithered gradient, if it is known.
 
+  double limit() const { return tolerance + kOverDither * dither.relative(); }
   Deviation deviation(Field field, bool is_sum) const;
   Squares number(Field field, std::size_t entry, std::size_t index, bool is_sum) const;
 };
@@ -58,22 +75,24 @@ Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool
     const std::vector<float>& values = reading.sketch->entries[entry].*field;
     return index < values.size() ? values[index] : 0;
   };
+  const auto weight_of = [&](const Reading& part) {  // g(ABC) = g(CBC) + g(AAC) - g(CAC)
+    return (part.swaps == kSwaps - 1 ? -1 : 1) * part.sketch->entries[entry].weight;
+  };
   double weights = 0;
-  for (const Reading* part : parts) weights += part->sketch->entries[entry].weight;
+  for (const Reading* part : parts) weights += weight_of(*part);
   double sum = 0;
   double size = 0;
   double movement = 0;
   for (std::size_t p = 0; p < parts.size(); ++p) {
-    const double weight = parts[p]->sketch->entries[entry].weight;
-    if (!(weight > 0)) continue;
-    const double share = is_sum ? 1 : weight / weights;
+    if (!(parts[p]->sketch->entries[entry].weight > 0)) continue;
+    const double share = is_sum ? 1 : weight_of(*parts[p]) / weights;
     const double first = value(*parts[p]);
     const double change = value(*repeats[p]) - first;
     const double window = parts[p]->window;
     const double slope = change / std::max(1.0, repeats[p]->window - window);
     sum += share * (first + slope * (reference.window - window));
-    size += share * std::abs(first);
-    movement += share * std::abs(change);
+    size += std::abs(share * first);
+    movement += std::abs(share * change);
   }
   const double whole = value(reference);
   if (!std::isfinite(whole) || (may_overflow && !std::isfinite(sum))) return {};
@@ -84,6 +103,7 @@ Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool
 // Each group is judged by itself, because Adam gives a small tensor as large a step as any other.
 Deviation Comparer::deviation(Field field, bool is_sum) const {
   Deviation found;
+  double sizes = 0;  // Sum of the groups' squares, with their floors.
   for (std::size_t entry = 0; entry < entries; ++entry) {
     const std::size_t count = (reference.sketch->entries[entry].*field).size();
     std::vector<Squares> groups(count / protocol::kSketchColumns + 1);
@@ -93,12 +113,16 @@ Deviation Comparer::deviation(Field field, bool is_sum) const {
     for (const Squares& group : groups) all.add(group);
     const double least = field == kGradient ? std::max(std::sqrt(all.size), earlier_norm) : 0;
     for (const Squares& group : groups) {
-      const double rounding = tolerance * (std::sqrt(group.size) + kLeastSize * least);
-      found.is_explained &=
-          std::sqrt(group.error) <= rounding + kCurvature * std::sqrt(group.movement);
+      const double size = std::sqrt(group.size) + kLeastSize * least;
+      const double amplified = field == kGradient ? dither.of_group(found.of_groups.size()) : 0;
+      found.is_explained &= group.is_within((tolerance + kGroupOverDither * amplified) * size);
+      found.of_groups.push_back(size > 0 ? std::sqrt(group.error) / size : 0);
+      sizes += size * size;
     }
     found.total.add(all);
   }
+  if (dither.relative() > 0)
+    found.is_explained &= found.total.is_within(limit() * std::sqrt(sizes));
   return found;
 }
 
@@ -106,6 +130,7 @@ Comparer comparer_of(std::span<const Reading> readings, double earlier_norm, boo
   Comparer comparer{
       .reference = readings.front(), .earlier_norm = earlier_norm, .may_overflow = may_overflow};
   for (const Reading& reading : readings) {
+    if (reading.role == Reading::Role::Control) continue;
     comparer.entries = std::min(comparer.entries, reading.sketch->entries.size());
     comparer.tolerance = std::max(comparer.tolerance, reading.sketch->tolerance);
     if (reading.role != Reading::Role::Part) continue;
@@ -118,25 +143,27 @@ Comparer comparer_of(std::span<const Reading> readings, double earlier_norm, boo
   return comparer;
 }
 
-}  // namespace
-
-Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow) {
+Comparison compare_parts(Comparer comparer, std::span<const Reading> readings) {
   using enum Comparison::Result;
-  Comparer comparer = comparer_of(readings, earlier_norm, may_overflow);
   const Deviation mean = comparer.deviation(kGradient, false);
   const double norm = std::sqrt(mean.total.reference);
   if (!(norm > 0)) return {Blind};
   const bool do_buffers_agree =
       comparer.deviation(&protocol::Sketch::Entry::buffers, false).is_explained;
-  Comparison found{mean.is_explained ? Mean : Sum, 0, norm};
+  const Deviation sum = comparer.deviation(kGradient, true);
+  // A limit from dither may be wide enough for both. A converged gradient is a mean in any case.
+  const bool is_closer = comparer.dither.relative() > 0 && sum.total.error < mean.total.error;
+  const bool is_sum = sum.is_explained && (!mean.is_explained || is_closer);
+  Comparison found{is_sum ? Sum : Mean, std::sqrt((is_sum ? sum : mean).total.error) / norm, norm};
+  found.limit = comparer.limit();
   found.has_schedule = std::sqrt(mean.total.movement) > comparer.tolerance * norm;
-  if (do_buffers_agree && (mean.is_explained || comparer.deviation(kGradient, true).is_explained))
-    return found;
+  if (do_buffers_agree && (mean.is_explained || is_sum)) return found;
 
   const double error = std::sqrt(mean.total.error);
   found.result = PartsDiffer;
   found.error = do_buffers_agree ? error / norm : HUGE_VAL;
   for (const Reading& reading : readings) {
+    if (reading.role == Reading::Role::Control) continue;
     if (reading.sketch->draws != comparer.reference.sketch->draws) return {FreeDraws};
     if (reading.role != Reading::Role::CrossCheck) continue;
     comparer.parts = comparer.repeats = {&reading};
@@ -147,6 +174,73 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
   if (!mean.is_explained && std::sqrt(mean.total.movement) > kCurvature * error)
     found.result = Moves;
   return found;
+}
+
+struct Controls {
+  enum class Swaps : std::uint8_t { AddUp, Differ, Incomparable };
+  Swaps swaps;
+  Deviation dither;
+};
+
+// `controls` has the swaps in the order of their numbers, and then the dithered reading.
+Controls read_controls(std::span<const Reading> controls, const Comparer& usual) {
+  using enum Controls::Swaps;
+  const protocol::Sketch& first = *controls.front().sketch;
+  const auto deviation = [&](std::span<const Reading> others, double tolerance) {
+    Comparer comparer{.reference = controls.front(),
+                      .entries = first.entries.size(),
+                      .tolerance = tolerance,
+                      .earlier_norm = usual.earlier_norm,
+                      .may_overflow = usual.may_overflow};
+    for (const Reading& other : others) {
+      comparer.entries = std::min(comparer.entries, other.sketch->entries.size());
+      comparer.parts.push_back(&other);
+    }
+    comparer.repeats = comparer.parts;
+    return comparer.deviation(kGradient, false);
+  };
+  Deviation dither = deviation(controls.last(1), 0);
+  if (!std::isfinite(dither.relative())) dither = {};
+
+  const std::span<const Reading> swapped = controls.subspan(1, kSwaps - 1);
+  bool has_same_shapes = true;
+  bool has_same_weights = true;
+  for (const Reading& other : swapped) {
+    constexpr auto kWeight = &protocol::Sketch::Entry::weight;
+    has_same_shapes &= other.sketch->shapes == first.shapes;
+    has_same_weights &=
+        std::ranges::equal(other.sketch->entries, first.entries, {}, kWeight, kWeight);
+  }
+  // With equal weights the backward passes have one scale, so they round alike too.
+  const Deviation swaps = deviation(swapped, usual.tolerance / (has_same_weights ? 2 : 1));
+  if (!(swaps.total.reference > 0)) return {Incomparable, dither};
+  return {swaps.is_explained ? AddUp : has_same_shapes ? Differ : Incomparable, dither};
+}
+
+}  // namespace
+
+Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow) {
+  using enum Comparison::Result;
+  using enum Controls::Swaps;
+  Comparer comparer = comparer_of(readings, earlier_norm, may_overflow);
+  Comparison tight = compare_parts(comparer, readings);
+  const bool has_controls = readings.back().role == Reading::Role::Control;
+  if (!has_controls || tight.result <= Blind || tight.result == FreeDraws) return tight;
+
+  const Controls controls = read_controls(readings.last(kSwaps + 1), comparer);
+  comparer.dither = controls.dither;
+  Comparison loose = compare_parts(comparer, readings);
+  if (loose.result > Sum) return loose;
+  // The swaps run in different iterations, so a loss that moves makes them differ too.
+  const bool is_coupled = controls.swaps == Differ && !tight.has_schedule;
+  const bool is_gross = loose.error > kLargestRounding;
+  if (is_coupled || (is_gross && controls.swaps != AddUp)) {
+    if (tight.result == WorkersDiffer) tight.result = PartsDiffer;  // Their cards may be unlike.
+    return tight;
+  }
+  using enum Comparison::Evidence;
+  loose.evidence = controls.swaps == AddUp && !is_gross ? Swaps : Dither;
+  return loose;
 }
 
 std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch) {

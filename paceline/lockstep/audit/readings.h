@@ -13,6 +13,15 @@
 // A sketch is a random projection of a gradient (Alon, Matias and Szegedy 1996). It is linear, so
 // the sketches of the parts add up to that of the whole if the gradients do. It also keeps norms on
 // average, so their difference shows how large an error is.
+//
+// A GPU chooses the order of a sum by the card and by the tensor's shape. Below float32, the layers
+// amplify that rounding until correct parts differ from the whole by up to a tenth. Five controls
+// on one worker tell this from a fault, whatever the precision:
+//
+// - Four swap the thirds ABC of the samples. For a mean or a sum, g(ABC) + g(CAC) must equal
+//   g(CBC) + g(AAC). Each sample keeps its position and its kernels, so the limit stays tight.
+// - One dithers each product of g(ABC), and so measures how far rounding moves this gradient. That
+//   is the limit for what a swap cannot show: the effects of size, padding and worker.
 namespace paceline::core::lockstep {
 
 // A forward and backward pass that only serves an audit. One worker computes some positions of the
@@ -23,13 +32,18 @@ struct Reading {
     Part,
     Repeat,      // A part again. It differs if the script depends on the position of its loop.
     CrossCheck,  // The reference on another worker. It differs if the scripts have drifted apart.
+    Control,
   };
   Role role = Role::Part;
   WorkerId worker;
   protocol::Range range;
   std::uint32_t window = 0;  // Accumulation windows of the worker since the audit began.
   std::optional<protocol::Sketch> sketch = {};
+  std::uint8_t swaps = 0;  // As in Audit::Task, like the next field.
+  double dither = 0;
 };
+
+inline constexpr std::uint8_t kSwaps = 4;  // Controls without dither.
 
 struct Comparison {
   // Of the results of several auditors, the last one in this list holds.
@@ -42,15 +56,24 @@ struct Comparison {
     Moves,          // The same samples give another gradient each time.
     FreeDraws,      // The script draws for each sample, and the audit cannot fix these draws.
   };
+  // Why a Mean or a Sum holds, from the strongest evidence to the weakest.
+  enum class Evidence : std::uint8_t {
+    Parts,   // They add up within the tolerance.
+    Swaps,   // The swaps do, and the parts differ no more than the dither explains.
+    Dither,  // The dither explains the difference, but the swaps could not rule out a fault.
+  };
   Result result = Result::Blind;
-  double error = 0;  // Error of the mean, relative to the reference.
+  double error = 0;  // Error of the mean or the sum, relative to the reference.
   double norm = 0;   // of the reference
   WorkerId deviant = {};
   bool has_schedule = false;  // The repeats differ from their parts.
+  Evidence evidence = Evidence::Parts;
+  double limit = 0;  // Largest relative error that would have passed.
 };
 
-// All readings have sketches, and the first one is the reference. A gradient far below
-// `earlier_norm` consists of rounding errors. With `may_overflow`, only finite numbers count.
+// All readings have sketches, the first one is the reference, and any controls come last. A
+// gradient far below `earlier_norm` consists of rounding errors. With `may_overflow`, only finite
+// numbers count.
 Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow);
 
 // Cuts `size` positions into two parts that the batching allows, or returns them whole. The first

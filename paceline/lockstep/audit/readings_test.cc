@@ -58,6 +58,29 @@ TEST(Readings, RepeatsAndCrossChecksShowTheCause) {
   EXPECT_EQ(judged(5, 5, again(3, 1, 9)), Found::Moves);
 }
 
+// The parts have a mean of 5 and a sum of 12. Dither moves the gradient by a tenth.
+Comparison controlled(float whole, float last_swap, std::uint64_t shapes = 0, float dither = 0.5) {
+  std::vector all{reading(Reference, kAll, 0, whole), reading(Part, kSmall, 0, 8),
+                  reading(Part, kLarge, 0, 4), reading(CrossCheck, kAll, 0, 5)};
+  std::uint8_t swaps = 0;
+  for (const float gradient : {5.F, 7.F, 4.F, last_swap})
+    all.emplace_back(reading(Control, kAll, 0, gradient)).swaps = swaps++;
+  all.back().sketch->shapes = shapes;
+  all.push_back(reading(Control, kAll, 0, 5 + dither));
+  return compare(all, 0, false);
+}
+
+TEST(Readings, ControlsTellRoundingFromAFault) {
+  using enum Comparison::Evidence;
+  EXPECT_EQ(controlled(5.4F, 6).result, Found::Mean);
+  EXPECT_EQ(controlled(5.4F, 6).evidence, Swaps);
+  EXPECT_EQ(controlled(5.4F, 6.1F).result, Found::PartsDiffer) << "the cards are not to blame";
+  EXPECT_EQ(controlled(5.4F, 6.1F, 1).evidence, Dither) << "the swaps have met other kernels";
+  EXPECT_EQ(controlled(6, 6).result, Found::WorkersDiffer) << "rounding explains less";
+  EXPECT_EQ(controlled(5.4F, 6, 0, NAN).result, Found::WorkersDiffer);
+  EXPECT_EQ(controlled(11, 6, 0, 50).result, Found::Sum) << "it is closer than the mean";
+}
+
 TEST(Readings, PartsCoverTheBatchAndObeyItsRules) {
   for (std::uint64_t size = 2; size <= 40; ++size) {
     for (const std::uint64_t multiple : {1U, 2U, 3U}) {

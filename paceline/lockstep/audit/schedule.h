@@ -27,9 +27,10 @@ class AuditSchedule {
   // Whether the audit near the end is due. It begins a few steps before `end`, so that it has time
   // to repeat readings. If the script does not name its last step, any epoch may be the last one.
   // Short epochs cannot all have an audit, but wherever the run ends, one lies in its last fifth.
-  bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end,
-                   Time now) const {
-    const std::uint64_t lead = script.auditing.can_add_dry_runs ? 3 : kFewSteps;
+  bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end, Time now,
+                   bool may_need_controls) const {
+    const std::uint64_t in_own_loop = may_need_controls ? kControlledSteps : kFewSteps;
+    const std::uint64_t lead = script.auditing.can_add_dry_runs ? 3 : in_own_loop;
     if (step + lead < end || step_ + lead >= end) return false;
     const bool wants_epoch = script.epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end;
     return script.last_step > 0 || (end >= step_ + kLeastGap && (wants_epoch || now >= next_));
@@ -64,8 +65,9 @@ class AuditSchedule {
 
  private:
   static constexpr int kPauseOverAudit = 100;
-  static constexpr std::uint64_t kFewSteps = 7;   // Steps that may follow the audit near an end.
-  static constexpr std::uint64_t kLeastGap = 10;  // steps
+  static constexpr std::uint64_t kFewSteps = 7;  // Steps that may follow the audit near an end.
+  static constexpr std::uint64_t kControlledSteps = 10;  // Eight readings, and two steps to spare.
+  static constexpr std::uint64_t kLeastGap = 10;         // steps
   static constexpr std::uint64_t kLongEpoch = 50;
 
   std::uint64_t step_ = 0;

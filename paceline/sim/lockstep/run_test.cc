@@ -157,6 +157,21 @@ TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   EXPECT_TRUE(early.differences.empty());
 }
 
+TEST(Lockstep, RoundingFailsNoAuditAndHidesNoFault) {
+  for (const bool is_framework : {false, true}) {
+    lockstep::Setup setup = with_slowdowns({1, 1, 2});
+    setup.program = {.steps = 130, .multiple = 1, .rounding = 0.02F};
+    setup.program.can_add_dry_runs = is_framework;
+    const core::RunStats stats = run(setup).stats;
+    EXPECT_EQ(core::to_string(*core::assess(stats).verdict), "similar");
+    EXPECT_GE(stats.split->audits.passed, 2U);
+    EXPECT_GT(stats.split->audits.tolerance, 0.02);
+
+    setup.program.parts_differ_from = 0;
+    EXPECT_EQ(run(setup).stats.split->mode, Mode::Alone);
+  }
+}
+
 TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.program = {.steps = 20, .multiple = 1};

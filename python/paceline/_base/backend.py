@@ -100,11 +100,21 @@ class PartRule(NamedTuple):
         return self.audit_result in (AuditResult.MEAN, AuditResult.CLOSE, AuditResult.SUM)
 
 
+class AuditTask(NamedTuple):
+    """As `protocol::Audit::Task`, with the begin and end of its positions."""
+
+    number: int
+    begin: int
+    end: int
+    swaps: int = 0
+    dither: float = 0.0
+
+
 class Audit(NamedTuple):
-    """As `protocol::Audit`. Each task has its index, and the begin and end of its positions."""
+    """As `protocol::Audit`."""
 
     number: int = 0
-    tasks: Sequence[tuple[int, int, int]] = ()
+    tasks: Sequence[AuditTask] = ()
 
 
 @dataclasses.dataclass
@@ -118,6 +128,8 @@ class Sketch:
     draws: int = 0
     nanoseconds: int = 0
     has_low_rank: bool = False
+    roundoff: float = 0.0
+    shapes: int = 0
 
 
 class Certainty(enum.IntEnum):

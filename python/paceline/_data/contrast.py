@@ -62,6 +62,19 @@ def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int)
     return [arranged[number] for number in itertools.chain(*_choose(of_batches, wanted, 2, 0.5))] + arranged[len(of_batches) :]
 
 
+def swap(items: Sequence[Any], group: int, swaps: int) -> list[Any]:
+    """Returns the batch of an audit's control. Groups of `group` neighbours stay together, and there must be at least two.
+
+    The thirds ABC become CBC with bit 0 of `swaps`, AAC with bit 1, and CAC with both. The last third has the longest sample, so all these
+    batches get the same padding.
+    """
+    end = len(items) // group * group
+    third = max(1, end // group // 3) * group
+    first = items[end - third : end] if swaps & 1 else items[:third]
+    second = items[:third] if swaps & 2 else items[third : 2 * third]
+    return [*first, *second, *items[2 * third :]]
+
+
 def _choose(items: list[Traits], wanted: list[tuple[int, float]], count: int, long: float) -> tuple[list[int], list[int]]:
     """Returns the numbers of `count` items, and those of the others.
 

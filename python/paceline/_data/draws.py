@@ -35,7 +35,7 @@ class Draws(_compat.OperatorMode):
     """
 
     def __init__(self, is_paused: Callable[[], bool] = lambda: False) -> None:
-        super().__init__()
+        super().__init__(_compat.may_draw)
         self._count = 0
         self.has_own_generator = False  # Whether the script has drawn from a generator that it uses again and again.
         self._is_paused = is_paused
@@ -45,7 +45,9 @@ class Draws(_compat.OperatorMode):
 
     def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
         value, generator = _VALUES.get(name.removesuffix("_").removesuffix("_like")), arguments.get("generator")
-        is_fused = name == "native_dropout" or arguments.get("dropout_p") or arguments.get("dropout")
+        # cuDNN refuses to make the generator of an RNN for a rate of 0. The RNN itself takes that rate, and ignores the generator.
+        has_rate = (arguments.get("dropout_p") or arguments.get("dropout")) and name != "_cudnn_init_dropout_state"
+        is_fused = has_rate or name.startswith("native_dropout")
         if not (value or is_fused) or os.getpid() != self._process or self._is_paused():
             return run()
         if value and name != "bernoulli_" and self._is_seeded(generator):  # Dropout calls that operator.
@@ -54,6 +56,8 @@ class Draws(_compat.OperatorMode):
         self.has_own_generator |= generator is not None
         if self._count > _MAX_DRAWS:
             return run()
+        if name == "native_dropout_backward":  # Autograd has derived the scale from the script's rate.
+            return run(scale=1.0)
         if value is None:
             return run(p=0.0, dropout=0.0, dropout_p=0.0)
         with torch.random.fork_rng([]):

@@ -23,6 +23,7 @@ from paceline._base import process, saving, transfers
 from paceline._base.backend import (
     Assignment,
     Audit,
+    AuditTask,
     DecisionsArrived,
     Effect,
     Enrollment,
@@ -169,7 +170,7 @@ class LockstepBackend:
         exchange = self if fields["mode"] in ("exact", "coded") else None
         if fields["floats"] != len(self.vector):
             self.vector = transfers.floats_at(self.vector.data_ptr(), fields["floats"])
-        audit = Audit(*fields["audit"])
+        audit = _audit(*fields["audit"])
         if exchange and not audit.number:
             self._replica.base.drop()
         elif exchange or fields["mode"] == "alone":
@@ -261,7 +262,7 @@ class LockstepBackend:
         reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
         position = self._position()
         if action == _Action.AUDIT:
-            return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(*position["rule"]), audit=Audit(*position["audit"]))
+            return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(*position["rule"]), audit=_audit(*position["audit"]))
         return Pause(reasons[action], position["next_step"], position["run_epoch"])
 
     def _position(self) -> dict[str, Any]:
@@ -410,3 +411,7 @@ class LockstepBackend:
 
     def has_outcome(self) -> bool:
         return bool(self._library.paceline_lockstep_has_outcome())
+
+
+def _audit(number: int, tasks: list[Any]) -> Audit:
+    return Audit(number, [AuditTask(*task) for task in tasks])

@@ -35,6 +35,10 @@ class WeightStash(TorchFunctionMode):
         self.is_updating = False  # Whether an optimizer or its hooks run. They need the true weights.
         self.has_caught_write = False  # Whether a forward pass has changed the stashed weights in place of the true ones.
 
+    @property
+    def is_in_model(self) -> bool:
+        return self._true is not None
+
     def rewind(self) -> None:
         """Forgets what forward passes have done to the stashed buffers."""
         self._moved_buffers, self.has_caught_write = self.buffers, False

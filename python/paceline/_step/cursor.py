@@ -15,7 +15,20 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from paceline._base import watchdog
-from paceline._base.backend import ENDLESS, TRAINING_OVER, Assignment, Audit, Backend, Effect, Part, PartRule, Pause, Reason, Sketch
+from paceline._base.backend import (
+    ENDLESS,
+    TRAINING_OVER,
+    Assignment,
+    Audit,
+    AuditTask,
+    Backend,
+    Effect,
+    Part,
+    PartRule,
+    Pause,
+    Reason,
+    Sketch,
+)
 from paceline._data import contrast
 from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, offset_seeds
@@ -63,7 +76,7 @@ class Window:
     is_whole_repeat: bool = False  # Whether it repeats a step in which only some workers have skipped their parts.
     rule: PartRule = PartRule()
     audit: Audit = Audit()
-    task: int | None = None  # Index of the audit's task that this window answers.
+    task: AuditTask | None = None  # The audit's task that this window answers.
     is_probe: bool = False  # Whether it is the dummy window of `Session._probe_schedulers`.
     audited_batches: int = 0  # Batches in the window of a dry run.
 
@@ -186,6 +199,11 @@ class Cursor:
     def pads_windows(self) -> bool:
         """Whether dummies stand in for the other workers' micro-batches."""
         return self._setup.has_own_loop and not (self._setup.division.keeps_iterations or self.follows_windows)
+
+    @property
+    def slices_batches(self) -> bool:
+        """Whether the run may divide one of the script's batches."""
+        return 2 * self._setup.division.least <= self._setup.division.batch_size
 
     # ---- from an assignment to a window ----
 
@@ -517,7 +535,7 @@ class Cursor:
             return window
         for task in audit.tasks:
             if iterations := self._reading_iterations(task, batches):
-                return dataclasses.replace(window, iterations=iterations, task=task[0])
+                return dataclasses.replace(window, iterations=iterations, task=task)
         return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
 
     def _begin_background_audit(self, audit: Audit) -> None:
@@ -547,23 +565,44 @@ class Cursor:
         for task in audit.tasks:
             batches = self._audited_batches()
             if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
-                window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task[0], audited_batches=len(batches))
+                window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task, audited_batches=len(batches))
                 self.audited.dry_runs.append(window)
 
-    def _reading_iterations(self, task: tuple[int, int, int], batches: Sequence[Any]) -> list[Iteration]:
+    def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
-        (index, *span), audited, division = task, self._audited_batches(), self._setup.division
+        span, audited, division = [task.begin, task.end], self._audited_batches(), self._setup.division
         if audited and division.batch_size:  # A small audit must not shrink with a short window.
             samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
             front = min(samples, max(contrast.FRONT, 3 * division.least))
             span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
         iterations = division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0]) if audited else []
+        if task.swaps and iterations:
+            iterations = self._swapped(iterations, task.swaps)
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
         shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
         if len(shapes) > 1 or not any(one.weight for one in iterations):
-            self._backend.send_sketch(Sketch(self.audited.number, index))
+            self._backend.send_sketch(Sketch(self.audited.number, task.number))
             return []
         return self._pad_with_dummies(self._cut(iterations), len(batches))
+
+    def _swapped(self, iterations: list[Iteration], swaps: int) -> list[Iteration]:
+        """Swaps what the run may give to different workers: samples, or else whole micro-batches. Returns nothing if it can do neither."""
+        division, group = self._setup.division, self._group()
+        if not self.slices_batches and len(iterations) > 1 and not division.keeps_iterations:
+            swapped = contrast.swap(iterations, 1, swaps)
+            return [dataclasses.replace(new, exchanges=old.exchanges) for old, new in zip(iterations, swapped)]
+        if not self.slices_batches or len(iterations[0].indices) < 2 * group:
+            return []
+        return [
+            dataclasses.replace(one, indices=contrast.swap(one.indices, group, swaps)) if len(one.indices) >= 2 * group else one
+            for one in iterations
+        ]
+
+    def _group(self) -> int:
+        """Returns the number of neighbouring samples that an audit keeps together."""
+        order = self._setup.order
+        has_no_pairs = isinstance(order, Order) and order.has_random_neighbours
+        return 1 if has_no_pairs else math.lcm(2, self.audited.multiple)
 
     def _audited_batches(self) -> Sequence[Any]:
         audited, setup = self.audited, self._setup
@@ -571,8 +610,7 @@ class Cursor:
             batches = audited.candidates
             if audited.number and setup.reader and setup.division.batch_size:
                 traits = watchdog.load(setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES)))
-                may_have_pairs = not (isinstance(setup.order, Order) and setup.order.has_random_neighbours)
-                batches = contrast.arrange(batches, traits, math.lcm(2, audited.multiple) if may_have_pairs else 1, audited.number)
+                batches = contrast.arrange(batches, traits, self._group(), audited.number)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 

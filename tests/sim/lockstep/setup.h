@@ -76,6 +76,7 @@ struct Program {
   std::uint64_t main_stops_at = 0;    // The main script ends after its validation at this step.
   bool can_add_dry_runs = false;      // As in protocol::Auditing.
   std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
+  float rounding = 0;  // Relative change of a gradient with the batch's size, as on a GPU.
   Effort effort = {};
 
   double work(protocol::Range positions) const;  // Relative to an average batch.

@@ -203,18 +203,20 @@ Duration TestScript::begin_readings() {
   }
   const bool differs = worker_.script().position.step >= program_.parts_differ_from.value_or(~0ULL);
   Duration total{};
-  for (const auto& [index, range] : audit.tasks) {
+  for (const auto& [index, range, swaps, dither] : audit.tasks) {
     const auto size = static_cast<float>(range.count);
     const double pass = to_seconds(clock_.next(now_, program_.work(range)));
     const Duration took =
         warm_up() + (audit.number == 0 ? from_seconds(pass) + compile(range.count)
                                        : from_seconds(pass * program_.effort.reading));
     total += took;
+    const float rounded = audited_.second * (1 + program_.rounding * (dither > 0 ? 2 : 1 / size));
     sketches_.push_back({.audit = audit.number,
                          .task = index,
-                         .entries = {{size, {audited_.second / (differs ? size : 1)}}},
+                         .entries = {{size, {rounded / (differs ? size : 1)}}},
                          .tolerance = 1e-4,
-                         .nanoseconds = static_cast<std::uint64_t>(took.count())});
+                         .nanoseconds = static_cast<std::uint64_t>(took.count()),
+                         .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
   }
   return total;
 }

@@ -87,10 +87,11 @@ bool Audits::explains_drift() const {
 
 std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
   using enum AuditDecision::Next;
-  run_.metrics.count_audit(decision.audit_result, decision.doubt);
+  run_.metrics.count_audit(decision.audit_result, decision.doubt, decision.limit);
+  if (decision.next == Control) attempt_->add_controls();
   if (decision.next == Extend) attempt_->extend();
   if (decision.next == Enlarge) attempt_->enlarge();
-  if (decision.next == Extend || decision.next == Enlarge) return {};
+  if (decision.next < Retry) return {};
   if (decision.next == End) {
     // A background audit has compared no two workers, so exact steps need an audit of their own.
     schedule_.require(is_background());
@@ -124,7 +125,8 @@ bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
 
 bool Audits::is_near_end(std::uint64_t step) const {
   const std::uint64_t end = job_.next_end(run_.progress.loop());
-  return schedule_.is_near_end(job_.script, step, end, run_.out.now());
+  return schedule_.is_near_end(job_.script, step, end, run_.out.now(),
+                               judge_.rounding() != AuditJudge::Rounding::None);
 }
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
@@ -253,6 +255,7 @@ double Audits::cost(const Plan& plan, bool is_last, double usual_step) const {
   if (team.auditors.empty()) return 0;
   AuditAttempt attempt(0, std::move(team), judge_.wants_large_parts());
   if (!is_last && !attempt.team().can_add_dry_runs) attempt.free_trainer();
+  if (judge_.rounding() == AuditJudge::Rounding::NeedsControls) attempt.add_controls();
   double seconds = 0;
   while (!attempt.is_handed_out()) {
     const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);

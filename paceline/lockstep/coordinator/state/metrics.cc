@@ -66,11 +66,13 @@ void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
   stats_.split->speedup = speedup;
 }
 
-void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& doubt) {
+void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& doubt,
+                          double limit) {
   using enum protocol::AuditResult;
   AuditStats& audits = stats_.split->audits;
   if (!doubt.empty() || audit_result > Undecided) audits.doubt = doubt;
   if (audit_result > Undecided && doubt.empty()) audits.shared.reset();
+  audits.tolerance = std::max(audits.tolerance, limit);
   if (audit_result == Mean || audit_result == Sum) ++audits.passed;
   if (audit_result == Close || audit_result >= Differs) ++audits.failed;
 }

@@ -50,7 +50,7 @@ class Metrics {
   void set_shared(protocol::Range steps) { stats_.split->audits.shared = steps; }
   void note_sliced() { stats_.split->has_sliced = true; }
   void set_doubt(std::string doubt) { stats_.split->audits.doubt = std::move(doubt); }
-  void count_audit(protocol::AuditResult audit_result, const std::string& doubt);
+  void count_audit(protocol::AuditResult audit_result, const std::string& doubt, double limit);
   void add_unchecked(Difference why) { add_reason(stats_.split->unchecked, std::move(why)); }
   void add_difference(Difference why) { add_reason(stats_.split->differences, std::move(why)); }
   void drop_differences(const auto& is_over) { std::erase_if(stats_.split->differences, is_over); }

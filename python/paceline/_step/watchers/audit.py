@@ -28,11 +28,11 @@ from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._step.watchers import rounding
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.sketch import sketch
 from paceline._step.watchers.watcher import Watcher
 
-_FLOAT32, _TF32, _HALF = 1e-3, 1e-2, 5e-2  # Relative errors that rounding explains.
 _MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
 
@@ -44,20 +44,19 @@ class _Reading:
         model = self._model = replica.model
         self._gradients, self._has_all_iterations = gradients, has_all_iterations
         self.stash = stash
-        self.result = Sketch(tolerance=_TF32 if model.accelerators() else _FLOAT32)
+        self.result = Sketch()
+        self._precision = rounding.TF32 if model.accelerators() else rounding.precision_of_cpu()
         self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
         self._earlier: torch.Tensor | None = None  # Sketch of the gradients before the open entry's first backward pass.
         self._closed = 0  # Entries that are final.
         self.is_updating = False
         self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
-        if any(weight.dtype.itemsize < 4 for module in model.modules for weight in module.parameters()):
-            self.result.tolerance = _HALF
+        self._note_types(weight.dtype for module in model.modules for weight in module.parameters())
 
     def before_backward(self, roots: Sequence[Any]) -> None:
         if self._earlier is None:
             self._earlier = self._sketch_gradients()
-            if any(_compat.may_have_16_bits(node) for node in _compat.graph_nodes(roots)):
-                self.result.tolerance = _HALF
+            self._note_types(dtype for node in _compat.graph_nodes(roots) for dtype in _compat.result_types(node))
 
     def after_backward(self, is_exchanged: bool) -> None:
         if is_exchanged:
@@ -78,13 +77,21 @@ class _Reading:
         self.is_updating = False  # The optimizer calls its closure.
         if isinstance(layer, torch.nn.Linear):
             self._dense[layer] = layer not in self._dense and [getattr(value, "ndim", 0) for value in inputs] == [2]
-        if any(not weight.is_meta and torch.is_autocast_enabled(weight.device.type) for weight in layer.parameters(recurse=False)):
-            self.result.tolerance = _HALF
+        devices = {weight.device.type for weight in layer.parameters(recurse=False) if not weight.is_meta}
+        self._note_types(map(torch.get_autocast_dtype, filter(torch.is_autocast_enabled, devices)))
+
+    def note_shapes(self, _: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
+        sizes = [value.numel() for value in inputs if isinstance(value, torch.Tensor)]
+        self.result.shapes = hash((self.result.shapes, *sizes)) % 2**63
+
+    def _note_types(self, dtypes: Iterable[torch.dtype]) -> None:
+        self._precision = max([self._precision, *map(rounding.precision_of, dtypes)])
 
     def _record(self, factor: float) -> None:
         model, weight = self._model, self._gradients.weight
         dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
-        self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self.result.tolerance != _HALF
+        self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self._precision <= rounding.TF32
+        self.result.roundoff, self.result.tolerance = self._precision
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
             with _compat.without_operator_modes():  # They would make the sketch as slow as the iteration.
                 gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
@@ -102,7 +109,7 @@ class _Reading:
 class Auditor(Watcher):
     """Sends a `Sketch` for each window that has a task. A calibration's sketch has only the time.
 
-    A reading runs the loop's body without compiling, so that its size costs no compilation. Its random draws have fixed values, and its
+    A reading runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws have fixed values, and its
     batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
     """
 
@@ -157,13 +164,18 @@ class Auditor(Watcher):
         is_idle = window.assignment and not window.assignment.parts and not window.assignment.is_replay
         if is_idle or self._reading:
             stack.enter_context(_compat.without_compiling())
+            stack.enter_context(rounding.without_tuning())
         if window.is_dry_run and not self._setup.has_own_loop:
             stack.enter_context(keeping_counters(self._replica.model.layers()))
         if reading := self._reading:
             stack.enter_context(self._without_noise(reading, one))
             stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.on_forward))
-            if reading.stash:
-                stack.enter_context(reading.stash.in_forward_passes(round(self._setup.division.samples_of(one))))
+            if one.weight and self._cursor.slices_batches:  # A whole micro-batch has the same shapes in each reading.
+                stack.enter_context(torch.nn.modules.module.register_module_forward_pre_hook(reading.note_shapes))
+            if stash := reading.stash:
+                stack.enter_context(stash.in_forward_passes(round(self._setup.division.samples_of(one))))
+            if window.task and window.task.dither:  # What the script computes from the true weights must stay exact.
+                stack.enter_context(rounding.Dither(window.task.dither, lambda: stash is not None and not stash.is_in_model))
 
     def before_backward(self, roots: Sequence[Any]) -> None:
         if self._reading:
@@ -227,7 +239,7 @@ class Auditor(Watcher):
             return
         result, seconds = reading.result if reading else Sketch(), self._script_seconds() - began
         seconds /= self._setup.relative_cost(window.iterations)
-        result.audit, result.task, result.nanoseconds = window.audit.number, window.task, round(1e9 * seconds)
+        result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, round(1e9 * seconds)
         self._backend.send_sketch(result)
         step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:

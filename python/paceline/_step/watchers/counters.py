@@ -334,7 +334,7 @@ class CounterWatch(Watcher):
         so it counts as extra iterations.
         """
         self._has_made_dry_run = True
-        self._calibrations += window.is_calibration and window.task == 0
+        self._calibrations += window.is_calibration and window.task is not None and window.task.number == 0
         if window.is_calibration and (self._calibrations > 1 or self._last_mode):
             self._dry_runs = 0
             self._shift(Shift.EXTRA)
