@@ -3,10 +3,13 @@
 #
 #   sbatch --gpus-per-node=4 examples/slurm.sbatch train.py --epochs 10
 #
+# Each node runs one task, with one worker for each GPU. Ask for about four CPUs for each GPU, because Slurm's default is one in all.
 #SBATCH --nodes=3
+#SBATCH --cpus-per-task=16
 #SBATCH --requeue
 #SBATCH --no-kill
 #SBATCH --open-mode=append
 
 # Before a requeue Slurm sends SIGTERM, and the run saves its model.
-srun --no-kill paceline run --resume auto "$@"
+# In some versions of Slurm, srun does not inherit --cpus-per-task.
+srun --no-kill --cpus-per-task="$SLURM_CPUS_PER_TASK" paceline run --resume auto "$@"

@@ -338,6 +338,11 @@ def kept_iterators(loader: DataLoader[Any]) -> list[str]:
     return [name for name, attribute in vars(loader).items() if isinstance(attribute, kind) and name != "_iterator"]
 
 
+def when_cuda_starts(call: Callable[[], None]) -> None:
+    """Does not start CUDA, so a script can still fork or choose its GPUs. If CUDA has started, it calls at once."""
+    torch.cuda._lazy_call(call)
+
+
 def rendezvous_handlers() -> dict[str, Any]:
     """Returns the functions with which `init_process_group` finds the other processes, by the scheme of its URL."""
     return sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers  # type: ignore[no-any-return]

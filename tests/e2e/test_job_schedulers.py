@@ -200,7 +200,7 @@ def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
         return ask("squeue", "-h", "--states=all", "-o", "%T")
 
     (tmp_path / "train.py").write_text(jobs.SCRIPT)
-    job = ask("sbatch", "--parsable", "-N2", "-n3", "-o", "log", ROOT / "examples/slurm.sbatch", *jobs.OPTIONS, "train.py")
+    job = ask("sbatch", "--parsable", "-N2", "-n3", "-c2", "-o", "log", ROOT / "examples/slurm.sbatch", *jobs.OPTIONS, "train.py")
     try:
         jobs.wait_for_epochs(tmp_path)
         ask("scontrol", "requeue", job)

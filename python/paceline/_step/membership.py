@@ -13,6 +13,7 @@ from paceline._data.generators import offset_seeds
 from paceline._patches import torchrun
 from paceline._state.components import Components
 from paceline._state.replica import Replica
+from paceline._step import gpu_notes
 from paceline._step.setup import Setup
 
 Connect = Callable[[Setup, Enrollment, Replica], Backend]
@@ -72,7 +73,9 @@ class Membership:
             backend.report(Effect.UNCHECKED, "own_checkpoint", warning)
         for package, text in versions.untested.items():
             report_unchecked(backend, f"version_{package}", text)
-        torchrun.report_batch(backend, setup.division.batch_size * setup.division.accumulation)
+        samples = setup.division.batch_size * setup.division.accumulation
+        torchrun.report_batch(backend, samples)
+        gpu_notes.report(backend, setup.settings, samples)
         if setup.order and not backend.replicates:
             setup.order.run_seed = setup.settings.seed
         return backend
