@@ -15,11 +15,41 @@ import zipfile
 
 import pytest
 from paceline._launch.ssh import packages, probes
-from paceline._launch.ssh.environment import Environment
+from paceline._launch.ssh.environment import _COMPILER, Environment
 from paceline._launch.ssh.host import HostError
 from paceline._launch.ssh.settings import Settings
 from paceline.errors import InvalidArgument
 from uv import find_uv_bin
+
+TORCH = """
+import os, types
+build = "BUILD"
+cuda = types.SimpleNamespace(is_available=lambda: True, device_count=lambda: 1, set_device=int)
+def ones(*_, device):
+    assert not os.path.exists(os.path.expanduser(f"~/too-old-for-{build}")), "the driver is too old"
+def zeros(*_, device):
+    return types.SimpleNamespace(item=lambda: 0)
+"""
+# Like the real one, this Triton compiles a launcher at a kernel's first call.
+TRITON = """
+import os, pathlib, shutil, subprocess, sysconfig
+def jit(kernel):
+    def launch(*arguments):
+        if not (compiler := os.environ.get("CC") or shutil.which("gcc")):
+            raise RuntimeError("Failed to find C compiler")
+        pathlib.Path("a.c").write_text("#include <Python.h>")
+        subprocess.check_call([compiler, "a.c", "-shared", "-fPIC", "-o", "a.so", "-I" + sysconfig.get_path("include")])
+        kernel(*arguments)
+    return {(1,): launch}
+"""
+# This uv has a folder in place of each index of pytorch.org.
+UV = """#!/bin/bash
+while (($#)); do
+  if [ "$1" = --torch-backend ]; then words+=(--find-links ~/"$2"); shift; else words+=("$1"); fi
+  shift
+done
+exec REAL "${words[@]}"
+"""
 
 
 def write(path, text):
@@ -28,7 +58,7 @@ def write(path, text):
     path.chmod(0o755)
 
 
-def wheel(folder, name, version, needs=()):
+def wheel(folder, name, version, needs=(), more=()):
     folder.mkdir(exist_ok=True)
     path, info = folder / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
     files = {
@@ -36,10 +66,12 @@ def wheel(folder, name, version, needs=()):
         f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n" + "".join(f"Requires-Dist: {n}\n" for n in needs),
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/entry_points.txt": f"[console_scripts]\n{name}-version = {name}:main\n",
-    }
+    } | dict(more)
     with zipfile.ZipFile(path, "w") as archive:
         for file, text in files.items():
-            archive.writestr(file, text)
+            member = zipfile.ZipInfo(file)
+            member.external_attr = 0o100755 << 16
+            archive.writestr(member, text)
         archive.writestr(f"{info}/RECORD", "".join(f"{file},,\n" for file in files))
     return path
 
@@ -47,13 +79,13 @@ def wheel(folder, name, version, needs=()):
 class Host:
     def __init__(self, home):
         self.home, self.cache, self.said, self.sent = home, f"{home}/.cache/paceline", [], []
-        self.settings = Settings()
+        self.settings, self.path = Settings(), "/usr/bin:/bin"
         write(home / ".config/uv/uv.toml", f'no-index = true\noffline = true\nfind-links = ["{home}/wheels"]')
         write(home / "bin/nvidia-smi", "exit 1")
         (home / "bin/python3").symlink_to(pathlib.Path(sys.executable).resolve())
 
     def run(self, script, *args, input=b"", seconds=60):
-        env = {"HOME": str(self.home), "PATH": f"{self.home}/bin:/usr/bin:/bin"}
+        env = {"HOME": str(self.home), "PATH": f"{self.home}/bin:{self.path}"}
         done = subprocess.run(["bash", "-ec", script, "bash", *args], input=input, env=env, cwd=self.home, capture_output=True)
         if done.returncode:
             raise HostError(done.stderr.decode())
@@ -67,7 +99,7 @@ class Host:
         self.said.append(text)
 
     def install(self, remote_python="", wheels=(), hf_cache=()):
-        return Environment(remote_python, wheels, self.home.parent, hf_cache).install(self, f"{self.home}/work")
+        return Environment(remote_python, wheels, self.home.parent, hf_cache).install(self, f"{self.home}/work", {})
 
 
 @pytest.fixture
@@ -136,6 +168,51 @@ def test_a_package_builds_against_pytorch_or_is_left_out(tmp_path, host, pip):
         shutil.make_archive(host.home / f"wheels/{name}-1", "gztar", tmp_path, f"{name}-1")
     assert host.run('"$@" flash-version', *host.install()[:-1]) == "1\n"
     assert [name for name in names if f" {name}==1" in host.said[-1]] == ["torchao", "broken", "private"]
+
+
+def test_a_bare_host_gets_a_compiler_for_triton_or_the_command(tmp_path, host, pip):
+    wheel(tmp_path, "torch", "1")
+    pip("torch")
+    wheel(host.home / "wheels", "torch", "1", ["triton"], {"torch.py": TORCH})
+    language = "def store(pointer, value): pointer.item = lambda: value"
+    wheel(host.home / "wheels", "triton", "1", more={"triton/__init__.py": TRITON, "triton/language.py": language})
+    write(host.home / "bin/nvidia-smi", "exit 0")
+    host.path = tmp_path / "bare"
+    host.path.mkdir()
+    for name in set(os.listdir("/usr/bin")) - {"gcc", "clang", "dnf"}:
+        (host.path / name).symlink_to(f"/usr/bin/{name}")
+    host.install()
+    assert "Failed to find C compiler). Type `sudo apt install gcc libc6-dev` there" in host.said[-1]
+
+    zig = f'#!/bin/sh\nshift 2; exec {shutil.which("cc")} "$@"'
+    wheel(host.home / "wheels", *_COMPILER.split("=="), more={"ziglang/zig": zig})
+    words = host.install()
+    assert "installs a C compiler" in host.said[-1]
+    assert host.run('"$@"', *words[:-1], "python", "-c", "import triton; triton.jit(print)[1,](7)") == "7\n"
+    host.said = []
+    assert (host.install(), host.said) == (words, [])
+
+
+@pytest.mark.parametrize("is_compiled, is_too_old, build", [(True, False, "cu126"), (True, True, "auto"), (False, False, "auto")])
+def test_a_compiled_package_gets_its_build_of_pytorch_or_is_named(tmp_path, host, pip, monkeypatch, is_compiled, is_too_old, build):
+    wheel(tmp_path, "torch", "1", more={"torch/version.py": "cuda: Optional[str] = '12.6'"})
+    code = {"flash/__init__.py": "import torch\nif torch.build != 'cu126': raise ImportError('no libcudart.so.12')"}
+    for folder in (tmp_path, host.home / "wheels"):
+        wheel(folder, "flash", "1", ["torch>=1"], code | ({"flash/_C.so": "", "flash.libs/a.so": ""} if is_compiled else {}))
+    pip("torch", "flash")
+    for name in ("cu126", "auto"):
+        wheel(host.home / name, "torch", f"1+{name}", more={"torch.py": TORCH.replace("BUILD", name)})
+    write(tmp_path / "uv", UV.replace("REAL", find_uv_bin()))
+    monkeypatch.setattr("uv.find_uv_bin", lambda: tmp_path / "uv")
+    write(host.home / "bin/nvidia-smi", "exit 0")
+    if is_too_old:
+        (host.home / "too-old-for-cu126").touch()
+    assert host.run('"$@"', *host.install()[:-1], "python", "-c", "import torch; print(torch.build)").strip() == build
+    faults = [line.partition(")")[0] for line in host.said if "cannot" in line]
+    assert faults == is_too_old * [
+        "cannot use PyTorch for cu126, which your compiled packages expect (AssertionError: the driver is too old",
+        "cannot import the compiled package flash (ImportError: no libcudart.so.12",
+    ]
 
 
 @pytest.fixture

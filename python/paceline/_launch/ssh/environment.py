@@ -17,15 +17,17 @@ import sysconfig
 import tempfile
 import threading
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from paceline._launch.ssh import packages, scripts
+from paceline._launch.ssh.checks import Checks
 from paceline._launch.ssh.host import Host, HostError
 from paceline._launch.ssh.packages import Files
 from paceline.errors import InvalidArgument
 
 _BUILD_SECONDS = 3 * 3600  # PyTorch for CUDA has several GB, and the host's link may be slow.
+_COMPILER = "ziglang==0.17.1"  # A C compiler that needs no root.
 
 
 class Environment:
@@ -41,8 +43,11 @@ class Environment:
         self._packages: packages.Packages | None = None  # The first host lists them, so that the run need not wait.
         sysconfig.get_config_vars()  # uv reads them. Before Python 3.12, a second thread can see them half loaded.
 
-    def install(self, host: Host, folder: str) -> list[str]:
-        """Returns the words that start Paceline on the host. `folder` is the host's copy of the working folder."""
+    def install(self, host: Host, folder: str, passed: Mapping[str, str]) -> list[str]:
+        """Returns the words that start Paceline on the host.
+
+        `folder` is the host's copy of the working folder, and `passed` has the variables of --env.
+        """
         root = f"{host.cache}/envs"
         processor, glibc, driver, path, *names = host.run(scripts.ENVIRONMENT, "describe_host", root).split("\0")
         present = {f"{root}/{name}" for name in names}
@@ -56,6 +61,7 @@ class Environment:
         host.run(scripts.ENVIRONMENT, "check_paceline", entries[0], program, failure)
 
         paths = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(":") if entry]
+        modules: list[str] = []
         if named := host.settings.python or self._remote_python:
             python = host.run(scripts.CHECK_PYTHON, named).rstrip("\n")
         else:
@@ -69,29 +75,49 @@ class Environment:
             if own.private:
                 entries.append(self._place(host, "private-packages", own.private, present))
             paths += own.paths
-            version = "{}.{}".format(*sys.version_info)
-            venv = f"{root}/python-{_hash(version, sorted(own.pins), processor, glibc, driver)}"
-            if venv not in present:
-                host.say(f"installs {len(own.pins)} packages into {venv}; later runs use them again")
-                uv = self._place(host, "uv", {"uv": self._uv(processor)}, present)
-                downloads = f"{root}/downloads-{_hash(version, sorted(pin for pin in own.pins if pin.startswith('torch ')))}"
-                pins = "\n".join(own.pins).encode()
-                notes = host.run(scripts.BUILD_ENVIRONMENT, venv, f"{uv}/uv", version, downloads, input=pins, seconds=_BUILD_SECONDS)
-                for note in notes.splitlines():
-                    host.say(note)
+            modules = own.compiled
+            venv = self._build(host, own, processor, f"{glibc} {driver}", present)
             if left_out := host.run(scripts.ENVIRONMENT, "list_left_out", venv).split():
                 host.say(f"goes on without {', '.join(left_out[:100])}. {venv}/left-out.log says why. Delete that folder to try again")
             host.run('touch -c "$@"', venv, *entries)  # The cache keeps what was used last.
             python = f"{venv}/bin/python"
-        if build := host.run(scripts.ENVIRONMENT, "check_gpu", python, seconds=600).strip():
-            way_out = "name another python, or set UV_TORCH_BACKEND in env, in --on hosts.toml"
-            host.say(f"has a GPU, but its PyTorch {build[-40:]} uses only the CPU; {way_out}")
         copies = [str(folder / source.relative_to(Path.cwd())) for source in paths if source.is_relative_to(Path.cwd())]
         copies += filter(None, [host.settings.env.get("PYTHONPATH")])
         commands = [os.path.dirname(program), *(f"{entry}/bin" for entry in entries[1:]), os.path.dirname(python), path]
         variables = {"PATH": ":".join(commands), "PYTHONPATH": ":".join(entries + copies), "PACELINE_PYTHON": python}
         variables |= self._place_hub(host, f"{os.path.dirname(folder)}/huggingface", present)
+        checks = Checks(host, python, {**passed, **host.settings.env, **variables})
+        variables |= checks.prepare_gpus(lambda: self._install_compiler(host, python, processor, present))
+        checks.try_imports(modules)
         return ["env", *(f"{name}={value}" for name, value in variables.items()), program]
+
+    def _build(self, host: Host, own: packages.Packages, processor: str, system: str, present: set[str]) -> str:
+        """Returns a virtual environment with the pinned packages. `system` names the host's glibc and driver."""
+        version = "{}.{}".format(*sys.version_info)
+        target = (version, own.torch_build, processor, system)
+        venv = f"{host.cache}/envs/python-{_hash(target, sorted(own.pins))}"
+        if venv not in present:
+            host.say(f"installs {len(own.pins)} packages into {venv}; later runs use them again")
+            uv = self._place_uv(host, processor, present)
+            # uv also caches the packages that it compiles, and these fit only one build of PyTorch.
+            downloads = f"{host.cache}/envs/downloads-{_hash(target, sorted(pin for pin in own.pins if pin.startswith('torch ')))}"
+            pins = "\n".join(own.pins).encode()
+            notes = host.run(scripts.BUILD_ENVIRONMENT, venv, uv, version, downloads, own.torch_build, input=pins, seconds=_BUILD_SECONDS)
+            for note in notes.splitlines():
+                host.say(note)
+        return venv
+
+    def _install_compiler(self, host: Host, python: str, processor: str, present: set[str]) -> str:
+        entry = f"{host.cache}/envs/compiler-{_hash(_COMPILER, processor)}"
+        if entry not in present:
+            host.say(f"installs a C compiler for Triton into {entry}")
+            uv = self._place_uv(host, processor, present)
+            host.run(scripts.ENVIRONMENT, "install_compiler", entry, uv, python, _COMPILER, seconds=_BUILD_SECONDS)
+        host.run('touch -c "$1"', entry)
+        return f"{entry}/cc"
+
+    def _place_uv(self, host: Host, processor: str, present: set[str]) -> str:
+        return self._place(host, "uv", {"uv": self._uv(processor)}, present) + "/uv"
 
     def _place_hub(self, host: Host, cache: str, present: set[str]) -> dict[str, str]:
         """Returns the variables that make a script use only what --hf-cache names. The host then has this machine's revisions."""
@@ -136,6 +162,7 @@ class Environment:
                         copy.chmod(0o700)
                 host.send(Path(stage), list(files), part)
             host.run(scripts.ENVIRONMENT, "publish", part, entry)
+            present.add(entry)
         return entry
 
     def _uv(self, processor: str) -> Path:

@@ -218,7 +218,7 @@ class Member:
 
     def _join(self, workspace: Workspace) -> None:
         run = self._run
-        paceline = run.environment.install(self._host, workspace.folder)
+        paceline = run.environment.install(self._host, workspace.folder, run.variables)
         # All machines must reach a machine that listens, and a tunnel leads only to the first one.
         due = time.monotonic() + 20
         while self._direct and not all(run.routes.values()) and time.monotonic() < due:

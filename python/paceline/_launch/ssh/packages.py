@@ -12,6 +12,7 @@ import json
 import os
 import pkgutil
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from urllib.parse import unquote, urlparse
 
@@ -54,6 +55,12 @@ class Packages:
                 self.private |= _installed_files(found[name])
             else:
                 self.pins.append(f"index {name}=={found[name].version}")
+        extensions = {name: _compiled_modules(map(str, each.files or [])) for name, each in found.items() if _needs_torch(each)}
+        copied = _compiled_modules(self.files | self.private)
+        # Modules that may not load on a host, because they were compiled for one PyTorch or for this machine.
+        self.compiled = sorted(copied.union(*extensions.values()))
+        is_bound = copied or any(modules for name, modules in extensions.items() if name not in _TORCH)
+        self.torch_build = _cuda_build(found["torch"]) if is_bound and "torch" in found else ""  # Empty if any build will do.
 
     def _add(self, name: str, package: importlib.metadata.Distribution) -> None:
         origin = package.read_text("direct_url.json")
@@ -102,6 +109,23 @@ def from_hugging_face(name: str) -> dict[str, dict[str, Path]]:
     if not folders:
         raise InvalidArgument(f"{name} is not in {hub}", "load it once on this machine, and name it as the script does", "--hf-cache")
     return {folder: _cached_files(path) for folder, path in folders.items()}
+
+
+def _needs_torch(package: importlib.metadata.Distribution) -> bool:
+    return any(re.match(r"torch(?![\w.-])", line) and "extra" not in line for line in package.requires or [])
+
+
+def _compiled_modules(files: Iterable[str]) -> set[str]:
+    """Returns the top-level modules with machine code. A folder such as numpy.libs is no module."""
+    names = (file.partition("/" if "/" in file else ".")[0] for file in files if file.endswith(".so"))
+    return set(filter(str.isidentifier, names))
+
+
+def _cuda_build(torch: importlib.metadata.Distribution) -> str:
+    """Returns a name such as cu128, or nothing. The version of a wheel from PyPI does not show it."""
+    file = Path(str(torch.locate_file("torch/version.py")))
+    cuda = re.search(r"^cuda\b.*= *['\"](\d+)\.(\d+)", file.read_text(), re.MULTILINE) if file.is_file() else None
+    return f"cu{cuda[1]}{cuda[2]}" if cuda else ""
 
 
 def _installed_files(package: importlib.metadata.Distribution, is_editable: bool = False) -> Files:

@@ -8,6 +8,7 @@ from pathlib import Path
 _FOLDER = Path(__file__).parent
 
 BUILD_ENVIRONMENT = (_FOLDER / "build_environment.sh").read_text()
+CHECKS = (_FOLDER / "checks.sh").read_text()
 CHECK_PYTHON = (_FOLDER / "check_python.sh").read_text()
 ENVIRONMENT = (_FOLDER / "environment.sh").read_text()
 FIND_RESULTS = (_FOLDER / "find_results.sh").read_text()

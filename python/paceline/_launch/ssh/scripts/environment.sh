@@ -30,10 +30,20 @@ check_paceline() {
   "$2" --version || { echo "$3" >&2; exit 1; }
 }
 
-# check_gpu PYTHON: prints PyTorch's version if the host has a GPU that PyTorch does not see.
-check_gpu() {
-  [ -n "${CUDA_VISIBLE_DEVICES-all}" ] && { [ -e /dev/kfd ] || nvidia-smi -L >/dev/null; } || exit 0
-  cd /; "$1" -c 'import torch; torch.cuda.is_available() or print(torch.__version__)' || true
+# install_compiler ENTRY UV PYTHON PIN: creates ENTRY/cc. Zig's wheel has Clang, a linker and the headers of glibc.
+# Unequal hosts may share Triton's cache, so the code must suit every processor.
+install_compiler() {
+  part=$(mktemp -d "$(dirname "$1")/part-XXXXXXXX")
+  trap 'rm -rf "$part"' EXIT
+  timeout --foreground 1800 "$2" pip install --quiet --no-cache --no-build --python "$3" --target "$part" "$4"
+  cat >"$part/cc" <<'END'
+#!/bin/sh
+ZIG_GLOBAL_CACHE_DIR="${0%/*/*}/zig-cache" exec "${0%/*}/ziglang/zig" cc -mcpu=baseline "$@"
+END
+  chmod +x "$part/cc"
+  sync -f "$part"
+  touch "$part/.done"
+  publish "$part" "$1"
 }
 
 # list_left_out ENTRY: prints the packages that build_environment.sh could not install.
