@@ -42,21 +42,21 @@ def audit(job, cards, count):
     """Returns what audit_judge has printed for each of `count` audits. Worker i computes on the card `cards[i]`."""
     run, device, results = FakeRun(lambda _: [job.batch]), RoundingDevice(), []
     optimizer = torch.optim.Adam([weight for weight in job.model.parameters() if weight.requires_grad], 3e-4)
-    loader = torch.utils.data.DataLoader(job.samples, job.batch, shuffle=True, collate_fn=job.collate)
+    samples = job.samples * (count + 1)  # An epoch allows only as many dry runs as it has steps.
+    loader = torch.utils.data.DataLoader(samples, job.batch, shuffle=True, collate_fn=job.collate)
 
     def script(_):
-        session = Session(Settings(), lambda *arguments: JudgedBackend(judge, device, cards, job.samples, results, run, *arguments))
+        session = Session(Settings(), lambda *arguments: JudgedBackend(judge, device, cards, samples, results, run, *arguments))
         session.add(job.model, optimizer)
         session.configure(depends_on_iteration_count=False)
         LoaderLoop(session, loader, 1)
         with device:
-            while len(results) < count:
-                for batch in loader:
-                    if len(results) == count:
-                        break
-                    optimizer.zero_grad()
-                    job.loss_of(*batch).backward()
-                    optimizer.step()
+            for batch in loader:
+                if len(results) == count:
+                    break
+                optimizer.zero_grad()
+                job.loss_of(*batch).backward()
+                optimizer.step()
 
     command = [BIN / "audit_judge", str(job.batch), str(FlatModel([job.model]).least_part())]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as judge:
