@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import json
@@ -80,6 +81,19 @@ def compare_copies(traffic: str, blocks: bool) -> str:
     return f"give {wrong} wrong values" if wrong else "right"
 
 
+def _gpu_software() -> list[str]:
+    """Returns the versions of the toolkit, NCCL and NVIDIA's driver, as far as this machine has them."""
+    if device().type != "cuda":
+        return []
+    found = [f"ROCm {torch.version.hip}" if torch.version.hip else f"CUDA {torch.version.cuda}"]
+    with contextlib.suppress(AttributeError):  # PyTorch may be built without NCCL.
+        found.append("NCCL " + ".".join(map(str, torch.cuda.nccl.version())))
+    with contextlib.suppress(OSError, subprocess.SubprocessError):
+        drivers = subprocess.check_output(["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"], text=True, timeout=30)
+        found.append("driver " + drivers.partition("\n")[0])
+    return found
+
+
 def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
     usual_cases = [_trial.OVER_TLS, _trial.IN_COLLECTIVE] if Placement.of([device()]).backend else [_trial.OVER_TLS]
@@ -87,12 +101,12 @@ def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     is_good = all(row.good for row in rows)
     finding: dict[str, object] = {"good": is_good, "trainings": list(map(dataclasses.asdict, rows))}
     finding["fix"] = "" if is_good else "paste this output into a bug report. If only NCCL or Gloo fails, use --exchange tls"
-    name = getattr(getattr(torch, device().type), "get_device_name", lambda: device().type)()
     version = subprocess.check_output([program, "--version"], text=True).partition("\n")[0]
-    toolkit = torch.version.cuda or torch.version.hip or "unknown"
     lines = [
-        f"{_trial.STEPS} steps on {device().type} with two workers {'give the weights of one process' if is_good else 'go wrong'}",
-        f"{version}, device {name}, toolkit {toolkit}, {platform.platform()}",
+        f"The trainings on {device().type} {'pass' if is_good else 'go wrong'}",
+        ", ".join([version, *_gpu_software(), platform.platform(), f"{len(os.sched_getaffinity(0))} cores"]),
+        *(f"card {index}: {card}" for index, card in enumerate(_trial.cards())),
+        *_trial.gain(rows),
         *_trial.table(rows),
         "The error is the distance from one worker's weights, over the distance that they have moved.",
     ]

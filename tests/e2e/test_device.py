@@ -225,7 +225,7 @@ def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     done = paceline("doctor", env={"PACELINE_PYTHON": sys.executable})
     print(done.out)
-    assert done.code == 0 and "steps on sim" in done.out and done.out.count("usual copies right, blocking copies right") == 2, done
+    assert done.code == 0 and "trainings on sim pass" in done.out and done.out.count("usual copies right, blocking copies right") == 2, done
 
 
 TRAINER = """

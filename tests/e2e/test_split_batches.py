@@ -173,7 +173,7 @@ def test_a_batch_that_must_stay_whole_trains_alone_and_the_printed_command_works
 def test_doctor_trains_with_and_without_paceline(paceline):
     done = paceline("doctor", "--json", env={"PACELINE_PYTHON": sys.executable})
     assert done.code == 0, done
-    assert "give the weights of one process" in done.json["findings"][1]["what"]
+    assert "The trainings on cpu pass" in done.json["findings"][1]["what"]
     assert any(patch["names"] == "save" and patch["reason"] and patch["tested"] for patch in done.json["patches"])
 
 
