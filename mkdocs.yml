@@ -59,6 +59,7 @@ nav:
       - tutorial/fine-tune.md
       - how-to/pytorch.md
       - Six examples: how-to/examples.md
+      - how-to/two-gpus.md
       - how-to/machines.md
       - how-to/networks.md
       - how-to/watch.md
