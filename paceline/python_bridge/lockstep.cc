@@ -422,6 +422,7 @@ std::string assignment_json(Worker& worker) {
                 assignment.rule.exchanges_each_batch}},
               {"audit", {assignment.audit.number, std::move(tasks)}},
               {"group", assignment.group},
+              {"invitation", worker.script().group.id},
               {"parts", std::move(parts)},
               {"next_step", worker.script().position.step},
               {"run_epoch", worker.loop().run_epoch()}}
@@ -692,6 +693,13 @@ void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const 
         .id = id, .hosts = paceline::os::own_hosts(), .port = port, .problem = problem};
     news.hosts.resize(std::min(news.hosts.size(), kMostHosts));
     if (worker.link().is_up()) worker.link().out().send(paceline::kCoordinator, std::move(news));
+  });
+}
+
+void paceline_lockstep_group_formed(std::uint64_t id, std::uint32_t size) {
+  shared->use([&](Worker& worker) {
+    const paceline::protocol::Group news{.id = id, .size = size};
+    if (worker.link().is_up()) worker.link().out().send(paceline::kCoordinator, news);
   });
 }
 

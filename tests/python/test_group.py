@@ -1,6 +1,7 @@
 """NCCL needs GPUs, so a stand-in plays its part."""
 
 import os
+import queue
 import threading
 from unittest import mock
 
@@ -13,9 +14,10 @@ from paceline._engines.group import Group, Invitation
 
 def group_with(monkeypatch, backend, may_spread=False, **variables):
     monkeypatch.setattr(torch.distributed, "ProcessGroupNCCL", lambda *_: backend, raising=False)
+    monkeypatch.delattr(torch.distributed, "ProcessGroupNCCL2", raising=False)
     monkeypatch.setattr(os, "environ", os.environ | variables)
     invitation = Invitation(1, 0, 1, "NCCL", True, may_spread=may_spread)
-    return Group(invitation, torch.device("cpu"), lambda: invitation, print)
+    return Group(invitation, torch.device("cpu"), lambda: invitation, print, print)
 
 
 def test_a_call_that_the_run_has_given_up_is_aborted_without_the_script(monkeypatch):
@@ -37,9 +39,36 @@ def test_a_group_that_loses_a_peer_while_it_forms_is_aborted(monkeypatch):
         raise RuntimeError("NCCL communicator was aborted")
 
     group = group_with(monkeypatch, mock.Mock(allreduce=connect, abort=aborted.set))
-    assert waits.wait(DEADLINE) and os.environ["TORCH_NCCL_USE_COMM_NONBLOCKING"] == "1"
+    assert waits.wait(DEADLINE)
     group.close()
     assert aborted.wait(DEADLINE)
+
+
+def test_a_test_all_reduce_that_blocks_the_script_is_aborted_when_the_run_ends_the_group(monkeypatch):
+    aborted = threading.Event()
+    backend = mock.Mock(abort=aborted.set, allreduce=lambda _: mock.Mock(is_completed=aborted.is_set))
+    group = group_with(monkeypatch, backend)
+    wait_for("the test all-reduce", lambda: group.calls)
+    group._invitation = lambda: Invitation(0, 0, 0, "", False)
+    assert aborted.wait(DEADLINE)
+    group.close()
+
+
+@pytest.mark.parametrize(
+    "version, variables, expected",
+    [("2.4.0", {}, "NCCL"), ("2.14.1", {}, "NCCL"), ("2.15.0+cu130", {}, "NCCL2"), ("2.15.0", {"TORCH_DIST_USE_NCCL2": "0"}, "NCCL")],
+)
+def test_a_group_has_the_default_class_and_mode_of_its_pytorch(monkeypatch, version, variables, expected):
+    classes, news = {"NCCL": mock.Mock(), "NCCL2": mock.Mock()}, queue.Queue()
+    for name, stand_in in classes.items():
+        monkeypatch.setattr(torch.distributed, f"ProcessGroup{name}", stand_in, raising=False)
+    monkeypatch.setattr(torch, "__version__", type(torch.__version__)(version))
+    monkeypatch.setattr(os, "environ", os.environ | variables)
+    invitation = Invitation(1, 0, 1, "NCCL", True)
+    group = Group(invitation, torch.device("cpu"), lambda: invitation, print, lambda: news.put("formed"))
+    assert news.get(timeout=DEADLINE) and group.backend is classes[expected].return_value
+    assert "TORCH_NCCL_USE_COMM_NONBLOCKING" not in os.environ
+    group.close()
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,8 @@ PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, name
                 spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
                 multiple, sets_seed, validates_every, main_stops_at, can_add_dry_runs, effort)
 PACELINE_STRUCT(lockstep::SecondPhase, epoch, is_new_training)
-PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults)
+PACELINE_STRUCT(lockstep::Setup, cluster, run, program, capacities, second_phase, collective_faults,
+                group_forming)
 PACELINE_STRUCT(SavedRun, about, ps, lockstep)
 
 using Tree = nlohmann::ordered_json;

@@ -15,6 +15,9 @@ namespace paceline::core::lockstep {
 struct Backends {
   std::map<WorkerId, protocol::Placement> placements = {};  // Of all workers, or empty for TLS.
   bool is_asked_for = false;
+  std::vector<WorkerId> group = {};  // Members of the present group.
+  bool is_forming = false;           // The present group is not ready yet.
+  double forming_seconds = 0;        // Measured with the last complete group, or 0.
 
   // Returns the backend of a group of these workers, or "".
   std::string of(const std::vector<WorkerId>& members) const;

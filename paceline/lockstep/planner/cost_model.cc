@@ -168,7 +168,19 @@ double CostModel::change_seconds(const Plan& plan) const {
   }
   copies += fetch_seconds(estimator_, plan, copies > 0);
   if (broadcast > 0) copies += std::min(broadcast, situation_.unmerged_steps * step_seconds(plan));
-  return copies + resizing;
+  return copies + resizing + regroup_seconds(plan);
+}
+
+// Returns the time that the plan loses while its group forms, and its steps use Paceline's own
+// links. For example, steps that take twice as long there lose half of the time of forming.
+double CostModel::regroup_seconds(const Plan& plan) const {
+  const Backends& backends = situation_.backends;
+  if (backends.forming_seconds == 0 || !plan.suits_collective()) return 0;
+  if (plan.workers() == backends.group || situation_.backend(plan).empty()) return 0;
+  const double own_step =
+      compute(plan, Traffic::Gradients) +
+      situation_.corrections.own_link_seconds(situation_, estimator_.members(plan));
+  return backends.forming_seconds * std::max(0.0, 1 - step_seconds(plan) / own_step);
 }
 
 double CostModel::after_changes(const Plan& plan, double speedup) const {

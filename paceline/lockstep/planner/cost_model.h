@@ -47,10 +47,10 @@ class CostModel {
   virtual double step_seconds(const Plan& plan) const = 0;
   // Returns the seconds of one step without the network. `traffic` adds its copying and encoding.
   double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
-  // Returns the expected speed-up of learning, less the time for state transfers and new sizes.
+  // Returns the expected speed-up of learning, less change_seconds().
   double score(const Plan& plan) const;
   double speed(const Plan& plan) const;           // The same for the steps, whatever they learn.
-  double change_seconds(const Plan& plan) const;  // Time for state transfers and new sizes.
+  double change_seconds(const Plan& plan) const;  // Time for transfers, new sizes and a new group.
   // A worker that is not measured gets only as much work as it surely ends in time.
   virtual void begin_trial(Plan& plan) const;
   virtual std::string explain(const Plan& plan) const = 0;
@@ -65,6 +65,7 @@ class CostModel {
   // A plan that has lost a worker has lost its share too. A new rule may forbid a share.
   bool covers_its_steps(const Plan& plan) const;
   double busy_seconds(const Plan& plan, const Candidate& worker) const;  // in a step
+  double regroup_seconds(const Plan& plan) const;
   double after_changes(const Plan& plan, double speedup) const;
   // Gives out the shares of an empty plan. It fails unless at least two workers get a part.
   bool split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,

@@ -33,6 +33,18 @@ TEST_F(Costs, OnlyAMergeBetweenHostsHidesBehindTheSteps) {
   EXPECT_NEAR(seconds(Mode::Local, 8, 5), 0.09, 1e-6);
 }
 
+TEST_F(Costs, ANewGroupCostsWhatTheStepsLoseWhileItForms) {
+  for (Candidate& worker : workers) worker.has_weights = worker.has_optimizer = true;
+  situation.backends = {.is_asked_for = true, .forming_seconds = 4};
+  for (const Candidate& worker : workers) situation.backends.placements[worker.id] = {};
+  const Plan plan{Mode::Exact, {{{0}, 8}, {{1}, 8}}};
+  const Estimator estimator(situation, workers);
+  const auto model = CostModel::of(plan.mode, estimator);
+  EXPECT_NEAR(model->change_seconds(plan), 4 * (1 - 0.085 / 0.13), 1e-6);
+  situation.backends.group = plan.workers();
+  EXPECT_EQ(model->change_seconds(plan), 0);
+}
+
 TEST_F(Costs, ATrialCoversItsStepsAndAPlanThatLosesAWorkerEnds) {
   workers[1].time.reset();
   workers[1].link.round_trip = 1;

@@ -74,9 +74,14 @@ double Corrections::gradient_ratio(bool is_remote) const {
 
 double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                                      double backward) const {
+  if (situation.backend(workers).empty()) return own_link_seconds(situation, workers, backward);
+  return median_or(collectives_, kFirstCollectiveRatio) *
+         exchange_seconds(situation, workers, situation.lossless());
+}
+
+double Corrections::own_link_seconds(const Situation& situation, std::span<const Candidate> workers,
+                                     double backward) const {
   const double expected = exchange_seconds(situation, workers, situation.lossless());
-  if (!situation.backend(workers).empty())
-    return median_or(collectives_, kFirstCollectiveRatio) * expected;
   // Within one host, the exchange uses the cores that train, so it cannot overlap the backward
   // pass.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;

@@ -61,6 +61,9 @@ class Corrections {
   // Returns the wait after a backward pass that takes `backward` seconds.
   double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
                           double backward = 0) const;
+  // The same over Paceline's own links, even if the workers may have a group.
+  double own_link_seconds(const Situation& situation, std::span<const Candidate> workers,
+                          double backward = 0) const;
   double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                        Encoding encoding) const;
   // Returns 1, unless the last exchanges took so long that the links must have changed.

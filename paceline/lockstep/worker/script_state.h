@@ -52,7 +52,7 @@ struct Assignment {
   bool has_scaler = false;   // As in protocol::Overflow.
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
-  std::uint64_t group = 0;  // The script leaves any other group.
+  std::uint64_t group = 0;  // The group that all-reduces this step, or 0.
   protocol::Audit audit = {};
   SketchShapes sketches = {};
   bool is_compared = false;  // The norm for may_apply() is only compared with those of the others.
@@ -102,7 +102,7 @@ struct ScriptState {
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.
   Assignment assignment;
   protocol::Commit commit;  // Of the last mean gradient.
-  protocol::Group group;    // The last invitation.
+  protocol::Group group;    // The last invitation. The script leaves any other group.
   // A group in which the script has begun an all-reduce that is not committed. The backend would
   // match the next one with the wrong call of the others.
   std::uint64_t busy_group = 0;

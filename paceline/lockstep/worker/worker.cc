@@ -48,6 +48,7 @@ void Worker::on(const PeerUp& up) {
 void Worker::on(const PeerDown& down) {
   if (down.node != kCoordinator) return phase_->exchanger.link_down(down.node);
   link_.on_down(down.why);
+  script().group = {};
   rounds().abandon(0);
   phase_->exchanger.forget_rounding_errors();
   phase_->transfer.link_down();

@@ -171,5 +171,39 @@ TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   EXPECT_LT(faulty.stats.split->collective_exchanges, 2400U);
 }
 
+// The run has its time budget.
+lockstep::Setup forming_in(Duration forming) {
+  lockstep::Setup setup = equal(3);
+  setup.run.local_steps = 0;
+  setup.run.transport = core::Transport::Collective;
+  setup.group_forming = forming;
+  return setup;
+}
+
+TEST(Collectives, TheRunTrainsWhileAGroupFormsOrFailsTo) {
+  const double at_once = run_exactly(forming_in({})).seconds;
+  const Outcome slow = run_exactly(forming_in(seconds(4)));
+  EXPECT_LT(slow.seconds, at_once + 0.5);
+  EXPECT_GT(slow.stats.split->collective_exchanges, 150U);
+  lockstep::Setup never = forming_in(seconds(1000));
+  EXPECT_LT(run_exactly(never).seconds, at_once + 0.5);
+  never.run.local_steps = 1;  // Without a budget, the run waits for its first group.
+  const Outcome forced = run_exactly(never);
+  EXPECT_NEAR(forced.seconds, at_once + 30, 2);
+  EXPECT_EQ(forced.stats.split->collective_exchanges, 0U);
+}
+
+TEST(Collectives, OnlyALongStallCostsANewGroup) {
+  lockstep::Setup setup = forming_in(seconds(4));
+  for (const int at : {3010, 9010, 13010})  // The group still forms during the first stall.
+    setup = frozen(setup, 1, milliseconds(800), milliseconds(at));
+  const Outcome brief = run_exactly(setup);
+  EXPECT_EQ(brief.groups, 1U);
+  EXPECT_EQ(brief.stats.split->stalls.size(), 1U);
+  const Outcome longer = run_exactly(frozen(forming_in(seconds(4)), 1, seconds(6), seconds(9)));
+  EXPECT_EQ(longer.stats.split->stalls.size(), 1U);
+  EXPECT_EQ(longer.groups, 2U) << "the other two workers need no group of their own";
+}
+
 }  // namespace stalls_test
 }  // namespace paceline::sim::lockstep

@@ -18,6 +18,7 @@ from paceline import _compat
 
 _distributed: Any = torch.distributed  # Its classes depend on the build.
 _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
+_NCCL2_SINCE = "2.15.0.dev0"  # First version of PyTorch whose default is ProcessGroupNCCL2.
 _TIMEOUT = datetime.timedelta(minutes=10)  # Time until a dead group is freed. The coordinator enforces the deadlines of a step.
 _DIAL_SECONDS = 3
 _POLL_SECONDS = 0.002
@@ -52,18 +53,30 @@ class Placement(NamedTuple):
         with contextlib.suppress(OSError):  # Machines that come from one image may have the same name.
             machine = pathlib.Path("/proc/sys/kernel/random/boot_id").read_text() + os.readlink("/proc/self/ns/net")
         place, device = cls(os.environ.get("PACELINE_CLUSTER", ""), machine), devices[0]
-        if len(devices) > 1 or not hasattr(_distributed, f"ProcessGroup{_BACKENDS.get(device.type)}"):
+        if len(devices) > 1 or device.type not in _BACKENDS or not _is_built(_BACKENDS[device.type]):
             return place
         uuid = getattr(getattr(torch, device.type).get_device_properties(device), "uuid", "")
         return place._replace(backend=_BACKENDS[device.type], device=f"{machine} {uuid}")
 
 
+def _is_built(backend: str) -> bool:
+    return bool(_distributed.is_available() and _distributed.is_backend_available(backend.lower()))
+
+
+def _device_backend(own: Invitation, store: Any, device: torch.device) -> Any:
+    """Constructs the public class that `init_process_group` would choose.
+
+    That function and `new_group` need the process's default group. It belongs to the script, whose samplers and frameworks read its size.
+    """
+    prefers_nccl2 = torch.__version__ >= _NCCL2_SINCE and os.environ.get("TORCH_DIST_USE_NCCL2") != "0"
+    if own.backend == "NCCL" and prefers_nccl2 and (nccl2 := getattr(_distributed, "ProcessGroupNCCL2", None)):
+        return nccl2(store, own.rank, own.size, _distributed.ProcessGroupNCCL.Options(), device)
+    return getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
+
+
 def _configure_nccl(own: Invitation) -> None:
     os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"  # `wait` then raises each error, and no watchdog stalls or ends the process.
     os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
-    # Nothing can abort a blocking communicator while it forms. PyTorch may also hold a lock then, which only the timeout frees.
-    os.environ.setdefault("TORCH_NCCL_USE_COMM_NONBLOCKING", "1")
-    os.environ.setdefault("TORCH_NCCL_NONBLOCKING_TIMEOUT", str(_ABORT_SECONDS))
     # NCCL chooses its interface once for the whole process. So it gets loopback only if no later group can have another machine.
     if own.is_local and not own.may_spread and not os.environ.get("PACELINE_CLUSTER"):
         os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")
@@ -73,14 +86,22 @@ class Group:
     """One thread forms the group, and tests it with a small all-reduce. Another one aborts and frees it after `close`.
 
     `invitation` returns the newest invitation. `answer` tells the run the store's port, or else a problem. `backend` is None until
-    the group is proven. Its user sets `has_outcome`, which says whether the run has ended the open exchange.
+    the group is proven, which `on_formed` tells the run. Its user sets `has_outcome`, which says whether the open exchange is over.
     """
 
-    def __init__(self, first: Invitation, device: torch.device, invitation: Callable[[], Invitation], answer: Callable[[int, str], object]):
+    def __init__(
+        self,
+        first: Invitation,
+        device: torch.device,
+        invitation: Callable[[], Invitation],
+        answer: Callable[[int, str], object],
+        on_formed: Callable[[], object],
+    ):
+        self.device = device
         self.backend: Any = None
         self.calls: list[Any] = []  # All-reduces that have not ended.
         self.has_outcome: Callable[[], bool] = lambda: False
-        self._own, self._device, self._invitation, self._answer = first, device, invitation, answer
+        self._own, self._invitation, self._answer, self._on_formed = first, invitation, answer, on_formed
         self._formed: Any = None
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._live, name="paceline-group", daemon=True)
@@ -107,7 +128,7 @@ class Group:
         former.start()
         if self._own.backend != "Gloo":
             # A kernel that waits for a lost peer can block the script inside CUDA, so that it never calls `close`.
-            while not self._closed.wait(100 * _POLL_SECONDS):
+            while not self._closed.wait(100 * _POLL_SECONDS) and self._invitation().id == self._own.id:
                 if any(self.has_outcome() and not call.is_completed() for call in self.calls[-1:] if self.backend):
                     break
             while former.is_alive():  # An abort misses a communicator that does not exist yet.
@@ -140,7 +161,7 @@ class Group:
 
     def _await(self, condition: Callable[[], object]) -> None:
         while not condition():
-            if self._closed.wait(_POLL_SECONDS):
+            if self._closed.wait(_POLL_SECONDS) or self._invitation().id != self._own.id:
                 raise InterruptedError
 
     def _form(self) -> None:
@@ -154,15 +175,17 @@ class Group:
             is_named = "GLOO_SOCKET_IFNAME" in os.environ and not own.is_local
             self._formed = _compat.gloo_group(store, own.rank, own.size, None if is_named else address, _TIMEOUT)
         else:  # This has never run.
-            getattr(torch, self._device.type).set_device(self._device)
+            getattr(torch, self.device.type).set_device(self.device)
             _configure_nccl(own)
-            self._formed = getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
-        proof = torch.full([own.size], own.rank + 1.0, dtype=torch.float32, device=self._device)
+            self._formed = _device_backend(own, store, self.device)
+        proof = torch.full([own.size], own.rank + 1.0, dtype=torch.float32, device=self.device)
         self.calls.append(self._formed.allreduce([proof]))
         self._await(self.is_idle)
         if proof.tolist() != [own.size * (own.size + 1) / 2] * own.size:
             raise ArithmeticError("a test all-reduce has given a wrong sum")
-        self.backend = self._formed
+        if not self._closed.is_set():
+            self.backend = self._formed
+            self._on_formed()
 
     def _open_store(self) -> tuple[Any, str]:
         if self._own.is_local or not socket.has_dualstack_ipv6():

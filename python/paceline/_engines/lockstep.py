@@ -92,6 +92,7 @@ _SIGNATURES: Signatures = {
     "gathered": (None, []),
     "group": (c_char_p, []),
     "answer_group": (None, [c_uint64, c_int, c_char_p]),
+    "group_formed": (None, [c_uint64, ctypes.c_uint32]),
     "drain": (None, []),
     "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
     "leave": (None, []),
@@ -175,9 +176,10 @@ class LockstepBackend:
             self._replica.base.drop()
         elif exchange or fields["mode"] == "alone":
             self._replica.base.rest()
-        if fields["group"] != self._group_id:
+        if fields["invitation"] != self._group_id:
             self._leave_group()
-            self._join_group(fields["group"])
+            self._join_group(fields["invitation"])
+        self._use_group(fields["group"])
         used_vector, self._uses_vector = self._uses_vector, bool(exchange) and not self._collective
         if used_vector and not self._uses_vector:
             self._library.paceline_lockstep_discard_vector()
@@ -324,11 +326,17 @@ class LockstepBackend:
             self._library.paceline_lockstep_answer_group(number, port, problem.encode(errors="replace"))
 
         if number and (first := invitation()).id == number:
-            model = self._replica.model
-            device = torch.device("cpu") if first.backend == "Gloo" else model.devices()[0]
-            self._group_id, self._group = number, Group(first, device, invitation, answer)
+            device = torch.device("cpu") if first.backend == "Gloo" else self._replica.model.devices()[0]
+            on_formed = functools.partial(self._library.paceline_lockstep_group_formed, number, first.size)
+            self._group_id, self._group = number, Group(first, device, invitation, answer, on_formed)
+
+    def _use_group(self, number: int) -> None:
+        """Holds the scratch copy only while the steps use the group. A worker that takes over a part may need the memory."""
+        if not self._group or number != self._group_id:
+            self._collective = None
+        elif not self._collective:
             try:
-                self._collective = CollectiveExchange(self, self._group, model, device, self._is_scaled)
+                self._collective = CollectiveExchange(self, self._group, self._replica.model, self._group.device, self._is_scaled)
             except RuntimeError as error:  # The device has no room for the scratch copy.
                 self._group.fail(error)
 

@@ -307,9 +307,20 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
                 [this, pid = running_, event] { hosts_.say(pid, event); });
   }
 
+  void join(const protocol::Group& group, std::function<void()> on_formed) override {
+    collectives_.join(group, world_.now(), [=, this, pid = running_](Time ready) {
+      when_awake(pid, ready, [=, this] {
+        on_formed();
+        perform(pid, core::TimerFired{core::TimerId::Wake});
+      });
+    });
+    outcome_.groups = collectives_.groups();
+  }
+
   void all_reduce(const protocol::Group& group, double weight, Collectives::Done done) override {
     const auto end = [=, this, pid = running_](const std::vector<double>& sum) {
-      when_awake(pid, world_.now() + kAllReduce, [=, this] {
+      const Time begins = std::max(world_.now(), collectives_.ready_at(group.id));
+      when_awake(pid, begins + kAllReduce, [=, this] {
         done(sum);
         perform(pid, core::TimerFired{core::TimerId::Wake});
       });
@@ -328,7 +339,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   const Setup& setup_;
   Promises* checker_;
   Outcome& outcome_;
-  Collectives collectives_{scenario_.seed, setup_.collective_faults};
+  Collectives collectives_{scenario_.seed, setup_.collective_faults, setup_.group_forming};
   std::deque<Record> records_;  // One for each process.
   Pid running_ = 0;             // The script that calls the Listener.
   std::map<Site, std::optional<protocol::Position>> saved_{{0, outcome_.saved}};

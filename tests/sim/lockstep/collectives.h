@@ -19,7 +19,19 @@ class Collectives {
   using Done = std::function<void(const std::vector<double>& sum)>;  // Empty after a failure.
 
   // With the probability `faults`, a call hangs or fails, whatever becomes of the other workers'.
-  Collectives(std::uint64_t seed, Ratio faults) : rng_(seed), faults_(faults) {}
+  Collectives(std::uint64_t seed, Ratio faults, Duration forming)
+      : rng_(seed), faults_(faults), forming_(forming) {}
+
+  // When the last member joins, all learn the time at which the group will be ready.
+  void join(const protocol::Group& group, Time now, std::function<void(Time)> tell) {
+    auto& members = joined_[group.id];
+    members.push_back(std::move(tell));
+    if (members.size() != group.size) return;
+    ready_at_[group.id] = now + forming_;
+    for (const auto& member : members) member(now + forming_);
+  }
+  Time ready_at(std::uint64_t group) const { return ready_at_.at(group); }
+  std::size_t groups() const { return joined_.size(); }
 
   void all_reduce(const protocol::Group& group, std::span<const float> values, double weight,
                   Done done) {
@@ -44,6 +56,9 @@ class Collectives {
 
   Rng rng_;
   Ratio faults_;
+  Duration forming_;
+  std::map<std::uint64_t, std::vector<std::function<void(Time)>>> joined_;
+  std::map<std::uint64_t, Time> ready_at_;
   std::map<Key, std::uint64_t> calls_;
   std::map<Key, std::pair<std::vector<double>, std::vector<Done>>> open_;
 };

@@ -312,6 +312,8 @@ Setup with_transport(Setup setup, std::uint64_t seed) {
   if (rng.below(5) < 3) return setup;
   setup.run.transport = core::Transport::Collective;
   setup.collective_faults = {rng.below(2), 50};
+  constexpr double kFormingSeconds[] = {0, 0.05, 0.05, 0.5, 4, 40};  // The last one is too long.
+  setup.group_forming = from_seconds(kFormingSeconds[rng.below(std::size(kFormingSeconds))]);
   return setup;
 }
 

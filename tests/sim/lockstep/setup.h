@@ -102,11 +102,13 @@ struct Setup {
   Program program;
   std::vector<std::uint64_t> capacities;  // Without them, each worker can compute a whole batch.
   std::optional<SecondPhase> second_phase = {};
-  Ratio collective_faults = {};                                // As in Collectives.
+  Ratio collective_faults = {};  // As in Collectives.
+  Duration group_forming{};      // From the arrival of its last member.
   std::function<void(NodeId from, core::Send&)> corrupt = {};  // May change each message.
 };
 
 struct Outcome : SimResult {
+  std::size_t groups = 0;                   // Groups that a script has begun to form.
   std::optional<protocol::Position> saved;  // Position of the last checkpoint.
   double seconds = 0;                 // from the begin of the first step to the last one's end
   std::vector<std::uint64_t> steps;   // [workers] Steps that each script has made.

@@ -271,6 +271,7 @@ bool TestScript::take_assignment() {
       count_of(assignment.parts) > capacity_of(setup_, options_.id)) {
     check(cat("promise 6: a step has ", count_of(assignment.parts), " positions"));
   }
+  follow_invitation();
   began_ = now_;
   ++steps_;
   tallies_.clear();
@@ -353,6 +354,14 @@ bool TestScript::end_pass() {
       weight, weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
   if (!sum_->empty()) worker_.rounds().gradient_step()->gathered();
   return next_pass();
+}
+
+void TestScript::follow_invitation() {
+  const protocol::Group& group = worker_.script().group;
+  if (std::exchange(group_, group.id) == group.id || group.id == 0) return;
+  listener_.join(group, [this, news = protocol::Group{.id = group.id, .size = group.size}] {
+    if (worker_.link().is_up()) worker_.link().out().send(kCoordinator, news);
+  });
 }
 
 void TestScript::start_collective(double weight) {

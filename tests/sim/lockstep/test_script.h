@@ -29,6 +29,7 @@ class TestScript final : public Script {
     virtual void ended(bool has_failed) = 0;
     virtual Judge* judge() = 0;   // Null if the learner is another one.
     virtual bool may_hang() = 0;  // True once.
+    virtual void join(const protocol::Group& group, std::function<void()> on_formed) = 0;
     virtual void all_reduce(const protocol::Group& group, double weight,
                             Collectives::Done done) = 0;
   };
@@ -79,6 +80,7 @@ class TestScript final : public Script {
   bool after_validation(State next);
   bool take_assignment();
   bool is_past_break(std::uint64_t step) const;
+  void follow_invitation();
   void start_collective(double weight);
   void spoil(bool is_after_exchange);
   void skip(const core::lockstep::Ranges& parts);
@@ -97,6 +99,7 @@ class TestScript final : public Script {
   std::vector<protocol::Sketch> sketches_;
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
+  std::uint64_t group_ = 0;                   // The group that it has joined.
   std::uint64_t costs_until_ = 0;             // First step whose costs it has not sent.
   Duration readings_{};                       // Their time in the open step.
   bool is_warm_ = false;

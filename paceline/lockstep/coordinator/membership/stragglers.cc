@@ -157,7 +157,8 @@ double Stragglers::patience(const Wait& wait) const {
   }
   // Without the straggler, the others train more slowly than the plan. At half the speed, a second
   // of waiting loses only half a second of progress, so the run waits twice as long.
-  return due + caution_ * price * std::max(1.0, shares->seconds / job_.plan.step_seconds);
+  price *= std::max(1.0, shares->seconds / job_.plan.step_seconds);
+  return due + caution_ * (price + wait.regroup_seconds);
 }
 
 // ---- stragglers ----

@@ -19,6 +19,7 @@ struct Wait {
   double merge_bytes = 0;   // Size of all messages of the awaited merge, if there is one.
   std::optional<double> audit_seconds = {};  // Set in an AuditStep.
   std::map<WorkerId, double> loads = {};     // Positions in the step, each counted with its cost.
+  double regroup_seconds = 0;                // Time to form the group that going on would end.
   bool operator==(const Wait&) const = default;
 };
 
@@ -33,7 +34,8 @@ struct Wait {
 //   jitter   allowance for the operating system's scheduling, at least kLeastJitter
 //   due      time that a healthy worker may still need, from its measured steps: expected()
 //   price    cost of going on without it: the repeated step, new part sizes, and catching up.
-//            It is scaled up by how much slower the others are without the worker
+//            It is scaled up by how much slower the others are without the worker. If the step
+//            uses a group of NCCL or Gloo, the measured time to form a new one is added
 //   caution  1 at first. It halves, down to kLeastCaution, while stalls turn out to be long
 //
 // For example, a worker should need another 0.1 s, and the price is 0.4 s. The worker is late after

@@ -43,7 +43,8 @@ void Accounting::record(const ClosedRound& closed) {
   const bool is_new = std::exchange(parts_, closed.parts) != closed.parts && job_.plan.is_trial;
   // Only a typical round shows whether the plan gains time. The first round of a plan includes its
   // state transfers. The round after an audit includes corrections of the stopwatch.
-  const bool is_usual = !is_alone && !closed.is_audit;
+  // While its group forms, a plan takes a slower route.
+  const bool is_usual = !is_alone && !closed.is_audit && !job_.situation.backends.is_forming;
   const bool was_usual = std::exchange(was_usual_, is_usual);
   const bool tests_plan = was_usual && is_usual && !is_new;
   // After a restart or a change of the main script, its stopwatch begins anew, so this interval

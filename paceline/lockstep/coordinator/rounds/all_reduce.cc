@@ -26,19 +26,35 @@ std::vector<Machine> AllReduce::machines() const {
   return all;
 }
 
+// Says whether a step should wait for a group that still forms. `own_seconds` is the time of an
+// exchange over Paceline's own links. A run without a time budget waits for its first group, so
+// that even a short training uses it.
+bool AllReduce::waits_for_group(double own_seconds) const {
+  constexpr double kFirstPrice = 0.5;  // Seconds, between those of Gloo and of NCCL.
+  if (groups_.has_failed()) return false;
+  if (!groups_.price() && job_.budget.is_waived()) return true;
+  return own_seconds > groups_.price().value_or(kFirstPrice);
+}
+
+double AllReduce::regroup_seconds(const Round& round) const {
+  const bool uses_group = groups_.id() != 0 && round.assign.route.group == groups_.id();
+  return uses_group ? groups_.price().value_or(0) : 0;
+}
+
 // Each round may have other aggregators.
 void AllReduce::route(Round& round, std::span<const Candidate> workers, bool needs_means) {
-  constexpr Duration kToForm = std::chrono::seconds(30);
   const Plan& plan = job_.plan;
   round.assign.route.workers = round.count(Round::State::Working);
   std::vector<WorkerId> members;
   if (plan.suits_collective() && !needs_means) members = plan.workers();
-  round.assign.route.group = groups_.form(members, round.assign.round);
-  if (round.assign.route.group != 0) {
-    double seconds = 0;
-    for (const WorkerId worker : members)
-      seconds = std::max(seconds, run_.links.of(worker).seconds(2 * job_.situation.float32_bytes));
-    round.patience = aggregators_.patience(seconds) + (groups_.is_proven() ? Duration{} : kToForm);
+  const std::uint64_t group = groups_.form(members, round.assign.round);
+  double seconds = 0;
+  for (const WorkerId worker : members)
+    seconds = std::max(seconds, run_.links.of(worker).seconds(2 * job_.situation.float32_bytes));
+  if (group != 0 && (!groups_.is_forming() || waits_for_group(seconds))) {
+    round.assign.route.group = group;
+    round.patience = aggregators_.patience(seconds);
+    if (!groups_.is_proven()) round.patience += Groups::kLongestForming;
   } else if (const auto slices = workers.size() > 1 ? spread(job_.situation, workers, plan.encoding)
                                                     : std::nullopt) {
     round.assign.slicing = slices->slicing;
@@ -148,6 +164,12 @@ void AllReduce::forget(WorkerId worker) {
   groups_.forget(worker);
 }
 
+// A group that the round has not used has no leftover call, so it stays.
+void AllReduce::abort(const Round& round) {
+  for (const auto& [worker, share] : round.shares) averager_.forget(worker);
+  groups_.end(round.assign.route.group);
+}
+
 void AllReduce::take(WorkerId worker, const protocol::Unreachable& unreachable) {
   take_slices_from([&](NodeId owner) {
     if (owner != unreachable.aggregator) return false;
@@ -159,6 +181,7 @@ void AllReduce::take(WorkerId worker, const protocol::Unreachable& unreachable) 
 // Nobody knows which aggregator holds an attempt up. The workers dial them anew after the pause,
 // and then name those that do not answer.
 void AllReduce::tick() {
+  groups_.tick();
   for (const Round& round : open_.all) {
     const std::optional<Time>& offered = round.exchange.offered;
     if (!offered || run_.out.now() - *offered <= round.patience) continue;
@@ -198,7 +221,7 @@ void AllReduce::repeat(Round& round, const std::string& why) {
 
 void AllReduce::reroute(Round& round) {
   ++round.assign.route.attempt;
-  round.assign.route.group = 0;
+  groups_.end(std::exchange(round.assign.route.group, 0));
   round.assign.route.workers = round.count(Round::State::Working);
   round.exchange.averaged = 0;
   round.exchange.largest_mean = 0;

@@ -27,6 +27,8 @@ class AllReduce {
   // Returns the run's machines, with only the aggregators that a new round may use.
   std::vector<Machine> machines() const;
   Backends backends() const { return groups_.backends(); }
+  // Returns the seconds to form the group again that an abort of the round would end, or 0.
+  double regroup_seconds(const Round& round) const;
   // With `needs_means`, the coordinator must be able to see the means.
   void route(Round& round, std::span<const Candidate> workers, bool needs_means);
   const coding::GradientCode& use_code(Round& round);  // The vectors travel under the plan's code.
@@ -38,8 +40,10 @@ class AllReduce {
   void take(WorkerId worker, const protocol::Gathered& gathered);
   void take(WorkerId worker, const protocol::Unreachable& unreachable);
   void take(WorkerId worker, const protocol::Group& news) { groups_.take(worker, news); }
+  void begins_round(WorkerId worker, std::uint64_t round) { groups_.begins_round(worker, round); }
   void tick();  // Gives up aggregators and groups that are gone or stuck.
   void forget(WorkerId worker);
+  void abort(const Round& round);
 
   // Returns the vectors that the guard should compare now. accept() takes them back.
   std::vector<GradientGuard::Push> unscreened(const Round& round, bool has_history) const;
@@ -49,6 +53,7 @@ class AllReduce {
   void repeat(Round& round, const std::string& why);  // The next attempt trusts no aggregator.
 
  private:
+  bool waits_for_group(double own_seconds) const;
   bool take_word(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
   bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
   std::optional<Reduced> decode(Round& round);

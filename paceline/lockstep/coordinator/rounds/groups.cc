@@ -20,17 +20,22 @@ constexpr std::uint64_t kCommitsToForgive = 100;
 Backends Groups::backends() const {
   const Transport wanted = run_.options.code.empty() ? run_.options.transport : Transport::Tls;
   if (wanted == Transport::Tls || run_.out.now() < pauses_until_) return {};
-  Backends found{.is_asked_for = wanted == Transport::Collective};
+  Backends found{.is_asked_for = wanted == Transport::Collective,
+                 .group = group_.id != 0 ? members_ : std::vector<WorkerId>(),
+                 .is_forming = is_forming(),
+                 .forming_seconds = price_.value_or(0)};
   for (const auto& [worker, member] : run_.roster.all())
     found.placements.emplace(worker, member.script.profile.placement);
   return found;
 }
 
 std::uint64_t Groups::form(const std::vector<WorkerId>& members, std::uint64_t round) {
+  if (expects_return(members)) return 0;
+  incomplete_since_.reset();
   const Backends allowed = backends();
   const std::string name = allowed.of(members);
   if (name == group_.backend && members == members_) return group_.id;
-  group_ = {};
+  end(group_.id);
   if (name.empty()) return 0;
   std::set<std::string_view> machines;
   for (const WorkerId worker : members) machines.insert(allowed.placements.at(worker).machine);
@@ -39,9 +44,21 @@ std::uint64_t Groups::form(const std::vector<WorkerId>& members, std::uint64_t r
             .backend = name,
             .is_local = machines.size() == 1};
   members_ = members;
+  const std::set<WorkerId> all(members.begin(), members.end());
+  forming_ = {.absent = all, .unready = all, .since = run_.out.now()};
   commits_ = 0;
   for (std::uint32_t rank = 0; rank < group_.size; ++rank) invite(rank);
   return group_.id;
+}
+
+// Says whether the missing members may be back before a smaller group would be ready.
+bool Groups::expects_return(const std::vector<WorkerId>& remaining) {
+  const auto is_in_run = [&](WorkerId worker) { return run_.roster.find(worker) != nullptr; };
+  const bool is_subset = remaining != members_ && std::ranges::includes(members_, remaining);
+  if (!is_subset || !std::ranges::all_of(members_, is_in_run)) return false;
+  if (group_.id != 0 && backends().of(members_) != group_.backend) return false;
+  if (!incomplete_since_) incomplete_since_ = run_.out.now();
+  return price_ ? to_seconds(run_.out.now() - *incomplete_since_) < *price_ : is_forming();
 }
 
 void Groups::invite(std::uint32_t rank) {
@@ -49,14 +66,34 @@ void Groups::invite(std::uint32_t rank) {
   run_.out.send(worker_node(members_[rank]), group_);
 }
 
+void Groups::begins_round(WorkerId worker, std::uint64_t round) {
+  if (round >= group_.id && forming_.absent.erase(worker) > 0) forming_.since = run_.out.now();
+}
+
 void Groups::take(WorkerId worker, const protocol::Group& news) {
   if (group_.id == 0 || news.id != group_.id || std::ranges::count(members_, worker) == 0) return;
   if (!news.problem.empty()) return fail(cat("worker ", worker, " says: ", news.problem));
-  if (news.port == 0) return forget(worker);
+  if (news.size == group_.size) return note_ready(worker);
+  if (news.port == 0) return end(group_.id);
   if (worker != members_.front() || group_.port != 0) return;
   group_.hosts = news.hosts;
   group_.port = news.port;
   for (std::uint32_t rank = 1; rank < group_.size; ++rank) invite(rank);
+}
+
+void Groups::note_ready(WorkerId worker) {
+  forming_.absent.erase(worker);
+  if (forming_.unready.erase(worker) == 0 || is_forming()) return;
+  price_ = to_seconds(run_.out.now() - forming_.since);
+  run_.out.log(Level::Info, cat(group_.size, " workers have formed a ", group_.backend,
+                                " group in ", fixed(*price_, 2), " s"));
+}
+
+void Groups::tick() {
+  if (!is_forming() || run_.out.now() - forming_.since <= kLongestForming) return;
+  // A script that validates or stalls is no fault of the backend.
+  if (!forming_.absent.empty()) return end(group_.id);
+  fail(cat("the group has not formed within ", seconds_text(kLongestForming)));
 }
 
 void Groups::committed() {
@@ -74,11 +111,20 @@ void Groups::fail(const std::string& why) {
                    "links, and tries again in ", seconds_text(pause), "; ", why));
   failures_ = std::min(failures_ + 1, kMostDoublings);
   pauses_until_ = run_.out.now() + pause;
+  end(group_.id);
+}
+
+void Groups::end(std::uint64_t group) {
+  if (group == 0 || group != group_.id) return;
   group_ = {};
+  forming_ = {};
+  for (const WorkerId worker : members_) {
+    if (run_.roster.find(worker)) run_.out.send(worker_node(worker), group_);
+  }
 }
 
 void Groups::forget(WorkerId worker) {
-  if (std::ranges::count(members_, worker) > 0) group_ = {};
+  if (std::ranges::count(members_, worker) > 0) end(group_.id);
 }
 
 }  // namespace paceline::core::lockstep

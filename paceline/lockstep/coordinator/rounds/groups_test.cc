@@ -64,5 +64,26 @@ TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
   EXPECT_EQ(backend_of_all(), "Gloo");
 }
 
+TEST_F(GroupsTest, ThePriceCountsFromTheLastArrivalAndDelaysASmallerGroup) {
+  backend("job", {"job", "b"});
+  const std::vector all{kMain, kSecond, kThird};
+  groups.form(all, 7);
+  for (const WorkerId worker : all) {
+    groups.begins_round(worker, 7);
+    wait(std::chrono::seconds(4));
+  }
+  for (const WorkerId worker : all) {
+    EXPECT_TRUE(groups.is_forming());
+    groups.take(worker, {.id = 7, .size = 3});
+  }
+  EXPECT_EQ(groups.backends().forming_seconds, 4);
+  EXPECT_EQ(groups.form({kMain, kSecond}, 8), 0U);
+  EXPECT_EQ(groups.form(all, 9), 7U);
+  EXPECT_EQ(groups.form({kMain, kSecond}, 10), 0U);
+  wait(std::chrono::seconds(4));
+  EXPECT_EQ(groups.form({kMain, kSecond}, 11), 11U);
+  EXPECT_EQ(sent_to<protocol::Group>(kThird).back().id, 0U);
+}
+
 }  // namespace groups_test
 }  // namespace paceline::core::lockstep

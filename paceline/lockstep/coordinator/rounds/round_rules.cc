@@ -108,6 +108,7 @@ class GradientRules : public RoundRules {
     }
     wait.is_in_step =
         std::ranges::any_of(wait.awaited, [&](WorkerId id) { return is_needed(round, id); });
+    wait.regroup_seconds = parts_.all_reduce.regroup_seconds(round);
     const bool needs_main = wait.awaited.contains(run_.roster.main()) && !is_main_stalled(round);
     return needs_main ? std::nullopt : std::optional(wait);
   }

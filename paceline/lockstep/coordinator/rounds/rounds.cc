@@ -162,6 +162,7 @@ void Rounds::count_backlog(const protocol::Position& position) {
 }
 
 void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
+  parts_.all_reduce.begins_round(worker, call.round);
   if (Round* const round = open_.find(worker, {call.round})) {
     round->shares[worker].has_begun = true;
     round->shares[worker].began = run_.out.now();
@@ -300,10 +301,8 @@ void Rounds::abort(Round& first) {
   for (Round& round : open_.all) {
     if (round.assign.round < aborted_) continue;
     round.exchange = {};
-    for (auto& [worker, share] : round.shares) {
-      share.state = Round::State::Dropped;
-      parts_.all_reduce.forget(worker);
-    }
+    for (auto& [worker, share] : round.shares) share.state = Round::State::Dropped;
+    parts_.all_reduce.abort(round);
   }
 }
 
