@@ -29,6 +29,10 @@ constexpr std::size_t kMaxEdits = 16;
 constexpr std::string_view kSameScript =
     "start the same script with the same arguments and data on all machines";
 constexpr std::string_view kSameCode = "copy the code with which the first machine began the run";
+constexpr std::string_view kSameWeights =
+    "load the same weights on all machines, with the same dtype and quantization. If the script "
+    "draws them at random, set a seed";
+constexpr std::string_view kFrozenChecksum = "the checksum of the frozen weights";
 
 // A peer's text must not control the user's terminal.
 std::string shown(std::string_view text) {
@@ -38,8 +42,12 @@ std::string shown(std::string_view text) {
   return result;
 }
 
-bool agree(const Fact& own, const Fact& first) {
-  if (own.numbers.empty() || first.numbers.empty()) return own.value == first.value;
+// Its value has the tensor's dtype and shape, and its numbers are a sketch of the tensor.
+bool is_frozen_tensor(const Fact& fact) {
+  return fact.topic == "model" && fact.name != kFrozenChecksum;
+}
+
+bool are_close(const Fact& own, const Fact& first, double tolerance) {
   if (own.numbers.size() != first.numbers.size()) return false;
   long double distance = 0;  // hypot() of doubles needs a newer glibc than Rocky 9 has.
   long double norm = 0;
@@ -47,7 +55,13 @@ bool agree(const Fact& own, const Fact& first) {
     distance = std::hypot(distance, own.numbers[i] - first.numbers[i]);
     norm = std::hypot(norm, first.numbers[i]);
   }
-  return distance <= first.tolerance * norm;
+  return distance <= tolerance * norm;
+}
+
+bool agree(const Fact& own, const Fact& first) {
+  if (own.numbers.empty() || first.numbers.empty()) return own.value == first.value;
+  if (is_frozen_tensor(first) && own.value != first.value) return false;
+  return are_close(own, first, first.tolerance);
 }
 
 // A Mismatch is a fact with two values. `first` belongs to the first machine or to a checkpoint.
@@ -56,15 +70,45 @@ struct Mismatch {
   Fact first;
 };
 
-std::vector<Mismatch> mismatches(std::span<const Fact> own, std::span<const Fact> first) {
+Fact absent(const Fact& fact) {
+  return {.topic = fact.topic, .name = fact.name, .value = "absent"};
+}
+
+// Pairs the facts that both sides state. A frozen tensor also counts if only one side has it.
+std::vector<Mismatch> pair_facts(std::span<const Fact> own, std::span<const Fact> first) {
   std::map<std::string_view, const Fact*> by_name;
   for (const Fact& fact : first) by_name.emplace(fact.name, &fact);
+  std::set<std::string_view> own_names;
   std::vector<Mismatch> all;
   for (const Fact& fact : own) {
     const auto found = by_name.find(fact.name);
-    if (found == by_name.end() || std::ranges::count(kTopics, fact.topic) == 0) continue;
-    if (!agree(fact, *found->second)) all.push_back({fact, *found->second});
+    if (std::ranges::count(kTopics, fact.topic) == 0) continue;
+    own_names.insert(fact.name);
+    if (found != by_name.end()) {
+      all.push_back({fact, *found->second});
+    } else if (is_frozen_tensor(fact)) {
+      all.push_back({fact, absent(fact)});
+    }
   }
+  for (const Fact& fact : first) {
+    if (is_frozen_tensor(fact) && !own_names.contains(fact.name))
+      all.push_back({absent(fact), fact});
+  }
+  return all;
+}
+
+// An equal checksum settles that the frozen weights agree. Otherwise their tensors decide, because
+// one last bit changes the checksum.
+std::vector<Mismatch> mismatches(std::span<const Fact> own, std::span<const Fact> first) {
+  std::vector<Mismatch> all = pair_facts(own, first);
+  const bool has_same_bits = std::ranges::any_of(all, [](const Mismatch& one) {
+    return one.own.name == kFrozenChecksum && agree(one.own, one.first);
+  });
+  const bool has_tensors = std::ranges::any_of(all, is_frozen_tensor, &Mismatch::own);
+  std::erase_if(all, [&](const Mismatch& one) {
+    if (is_frozen_tensor(one.own) && has_same_bits) return true;
+    return (one.own.name == kFrozenChecksum && has_tensors) || agree(one.own, one.first);
+  });
   return all;
 }
 
@@ -78,9 +122,22 @@ struct Sides {
   std::string first = "in the checkpoint";
 };
 
+// A very light fine-tuning looks like rounding, so the user hears what the run has accepted.
+void note_rounding(Outbox& out, std::span<const Fact> own, std::span<const Fact> first,
+                   const Sides& sides) {
+  constexpr double kSketchError = 1e-5;  // Two devices add up a sketch in different orders.
+  for (const auto& [mine, theirs] : pair_facts(own, first)) {
+    if (!is_frozen_tensor(mine) || !agree(mine, theirs) || are_close(mine, theirs, kSketchError))
+      continue;
+    return out.log(Level::Warning,
+                   cat(shown(mine.name), " is not quite the same ", sides.own, " as ", sides.first,
+                       ". Rounding can explain that, so the run goes on"));
+  }
+}
+
 // A fact of a sample or a file has only numbers, which no message may show.
 std::string difference_text(const Fact& own, const Fact& first, const Sides& sides) {
-  if (first.value.empty())
+  if (first.value.empty() || first.value == own.value)
     return cat(shown(own.name), " is not the same ", sides.own, " as ", sides.first);
   return cat(shown(own.name), " is ", shown(own.value), " ", sides.own, ", but ",
              shown(first.value), " ", sides.first);
@@ -101,7 +158,7 @@ Differences describe(std::span<const Mismatch> found, const Sides& sides, std::s
     // One argument of a script often shows in several facts.
     const auto numbers = first.value.empty() ? own.numbers : std::vector<double>();
     const bool is_new = values.emplace(own.topic, own.value, first.value, numbers).second;
-    if (!is_new && own.topic != "versions") continue;
+    if (!is_new && own.topic != "versions" && own.topic != "model") continue;
     if (++counts[own.topic] <= most) sentences.push_back(difference_text(own, first, sides));
   }
   std::vector<std::string> names;
@@ -114,14 +171,18 @@ Differences describe(std::span<const Mismatch> found, const Sides& sides, std::s
   return {join(sentences, "; "), cat("--accept-difference ", join(names, ",")), names};
 }
 
-Differences compare(const Profile& own, const Profile& first, bool are_decisive) {
-  std::vector<Mismatch> found = mismatches(own.facts, first.facts);
+Sides sides_of(const Profile& own) {
+  return {cat("on ", shown(own.machine)), "on the first machine"};
+}
+
+// Describes the decisive or the doubtful mismatches that neither machine accepts.
+Differences unaccepted(std::vector<Mismatch> found, const Profile& own, const Profile& first,
+                       bool are_decisive) {
   std::erase_if(found, [&](const Mismatch& one) {
     return one.first.is_decisive != are_decisive || accepts(own, one.own.topic) ||
            accepts(first, one.own.topic);
   });
-  return describe(found, {cat("on ", shown(own.machine)), "on the first machine"},
-                  are_decisive ? kNamedReasons : kNamedWarnings);
+  return describe(found, sides_of(own), are_decisive ? kNamedReasons : kNamedWarnings);
 }
 
 // A checkpoint has the state of the optimizer and the schedulers. That state would overwrite an
@@ -164,11 +225,9 @@ Status check(const Request& own, const Request& first) {
     return differs(cat("its model has ", own.tensors.size(), " tensors, the run's has ",
                        first.tensors.size()));
   }
-  if (own.untrained != first.untrained) {
-    return differs("the part of its model that is not trained is not the same as in the run",
-                   "load the same weights on all machines, with the same dtype and quantization");
-  }
-  const Differences found = compare(own.profile, first.profile, true);
+  const std::vector<Mismatch> all =
+      mismatches(facts_of(own.profile, own.untrained), facts_of(first.profile, first.untrained));
+  const Differences found = unaccepted(all, own.profile, first.profile, true);
   if (found.text.empty()) return {};
   if (found.topics.size() == 1 && found.topics.front() == "data" &&
       own.profile.machine == first.profile.machine) {
@@ -177,9 +236,16 @@ Status check(const Request& own, const Request& first) {
                    "train_test_split(0.2, seed=0). "
                    "If each worker should have its own data, add --accept-difference data");
   }
-  const std::string_view fix =
-      std::ranges::count(found.topics, "code") > 0 ? kSameCode : kSameScript;
+  const std::string_view fix = std::ranges::count(found.topics, "code") > 0    ? kSameCode
+                               : std::ranges::count(found.topics, "model") > 0 ? kSameWeights
+                                                                               : kSameScript;
   return differs(found.text, cat(fix, ". If you want the difference, add ", found.option));
+}
+
+// A machine may have many workers, and each of them may join many times.
+void alert_once(RunStats& stats, Outbox& out, WorkerId worker, std::string text) {
+  if (std::ranges::find(stats.alerts, text, &Alert::text) != stats.alerts.end()) return;
+  raise_alert(stats, out, AlertKind::Difference, worker, std::move(text));
 }
 
 }  // namespace
@@ -207,20 +273,25 @@ Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& firs
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& own,
                   const Profile& first) {
   stats.workers[worker.value].machine = shown(own.machine);
-  const Differences found = compare(own, first, false);
-  if (found.text.empty()) return;
-  std::string text = cat(found.text, ". The run goes on, but the result may be wrong. Make the ",
-                         "machines alike, or add ", found.option);
-  // A machine may have many workers, and each of them may join many times.
-  if (std::ranges::find(stats.alerts, text, &Alert::text) != stats.alerts.end()) return;
-  raise_alert(stats, out, AlertKind::Difference, worker, std::move(text));
+  std::vector<Mismatch> all = mismatches(own.facts, first.facts);
+  if (const Differences found = unaccepted(all, own, first, false); !found.text.empty()) {
+    alert_once(stats, out, worker,
+               cat(found.text, ". The run goes on, but the result may be wrong. Make the ",
+                   "machines alike, or add ", found.option));
+  }
+  std::erase_if(all, [](const Mismatch& one) { return !is_frozen_tensor(one.own); });
+  if (all.empty()) return note_rounding(out, own.facts, first.facts, sides_of(own));
+  // The user may have meant --accept-difference for a resume, and forgotten this machine.
+  alert_once(stats, out, worker,
+             cat(describe(all, sides_of(own), kNamedReasons).text,
+                 ". The run goes on, but the workers train different models"));
 }
 
 std::vector<Fact> facts_of(const Profile& profile, const std::string& untrained) {
   constexpr std::size_t kDigits = 16;
   std::vector<Fact> facts = profile.facts;
   facts.push_back({.topic = "model",
-                   .name = "the checksum of the frozen weights",
+                   .name = std::string(kFrozenChecksum),
                    .value = untrained.empty() ? "none" : untrained.substr(0, kDigits)});
   return facts;
 }
@@ -251,6 +322,7 @@ void note_edits(RunStats& stats, Outbox& out, const Checkpoint& checkpoint, cons
   std::map<std::string, std::vector<Mismatch>> by_topic;
   for (const Mismatch& one : mismatches(facts_of(own, untrained), checkpoint.facts))
     by_topic[one.own.topic].push_back(one);
+  if (!by_topic.contains("model")) note_rounding(out, own.facts, checkpoint.facts, {});
   for (const auto& [topic, found] : by_topic) {
     const std::string text = describe(found, {}, kNamedReasons).text;
     const Difference edit{std::ranges::any_of(found, changes_training) ? kEdit : kUncheckedEdit,

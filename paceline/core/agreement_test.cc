@@ -92,6 +92,39 @@ TEST(Agreement, ADoubtfulDifferenceWarnsOnceOnBothScreens) {
   EXPECT_EQ(stats.workers[2].machine, "laptop");
 }
 
+protocol::Profile with_frozen(double norm, std::string layout = "bfloat16 [4]") {
+  return {"laptop", {{"model", "the frozen tensor w", std::move(layout), {norm}, 0.01}}};
+}
+
+TEST(Agreement, FrozenWeightsMayDifferByRoundingAndARealDifferenceNamesItsTensor) {
+  const protocol::Enroll first{.untrained = "abc", .profile = with_frozen(1)};
+  const Checkpoint checkpoint{.facts = facts_of(first.profile, first.untrained)};
+  const auto refusal = [&](const protocol::Profile& own) {
+    const Status status = check_agreement({.untrained = "def", .profile = own}, first);
+    EXPECT_EQ(check_resume(checkpoint, own, "def").has_value(), status.has_value());
+    return status ? "" : to_string(status.error());
+  };
+  EXPECT_EQ(refusal(with_frozen(1.005)), "");
+  EXPECT_THAT(refusal(with_frozen(1.02)), HasSubstr("tensor w is not the same on laptop"));
+  EXPECT_THAT(refusal(with_frozen(1, "float16 [4]")), HasSubstr("w is float16 [4] on laptop"));
+  EXPECT_THAT(refusal({"laptop"}), HasSubstr("w is absent on laptop"));
+  protocol::Profile accepted = with_frozen(2);
+  accepted.accepted = {"model"};
+  EXPECT_EQ(refusal(accepted), "");
+
+  RunStats stats;
+  stats.workers.resize(2);
+  Outputs lines;
+  Outbox out;
+  out.begin(Time{}, lines);
+  note_profile(stats, out, {1}, with_frozen(1.005), first.profile);
+  note_edits(stats, out, checkpoint, with_frozen(1.005), "def");
+  EXPECT_THAT(lines, SizeIs(2));
+  EXPECT_TRUE(stats.alerts.empty() && stats.edits.empty()) << "rounding keeps the verdict";
+  note_profile(stats, out, {1}, accepted, first.profile);
+  EXPECT_THAT(stats.alerts, SizeIs(1));
+}
+
 class Resume : public ::testing::Test {
  protected:
   static protocol::Profile script(const std::string& length, const std::string& lr, double code) {

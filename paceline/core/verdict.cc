@@ -31,7 +31,9 @@ std::vector<Difference> differences_of(const RunStats& stats) {
     if (rank >= stats.workers.size() || stats.workers[rank].applied.samples == 0) continue;
     const std::string name = core::name_of(stats, alert.worker);
     if (alert.kind == AlertKind::Difference) {
-      add_reason(all, {"machine", cat(name, " has trained with other data, code or versions")});
+      add_reason(
+          all,
+          {"machine", cat(name, " has trained with other data, frozen weights, code or versions")});
     } else if (alert.kind == AlertKind::Drift) {
       add_reason(all, {"drift", cat(name, " has trained with weights that had drifted")});
     }

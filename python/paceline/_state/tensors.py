@@ -355,17 +355,26 @@ class FlatModel:
             if hasattr(layer, "reset_running_stats") and not all(buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()):
                 layer.reset_running_stats()
 
+    def frozen_tensors(self) -> Iterator[tuple[list[str], torch.Tensor]]:
+        """Yields each frozen parameter and buffer with its names. Offloading unties weights, so a comparison must go by name."""
+        yield from (([name], buffer) for name, buffer in self._frozen_buffers().items())
+        yield from ((self._aliases[parameter], parameter) for parameter in self._frozen)
+        yield from self._offloaded()
+
     def frozen_hash(self) -> str:
-        """Returns a hash of the frozen parameters and buffers, which all machines must share. It is empty if there are none."""
-        facts: list[Any] = [(name, (), sums) for name, sums in self.frozen_buffer_sums().items()]
-        for names, weight in itertools.chain(((self._aliases[parameter], parameter) for parameter in self._frozen), self._offloaded()):
+        """Returns a hash of the bits of the frozen tensors. It is empty if there are none."""
+        facts: list[Any] = []
+        for names, weight in self.frozen_tensors():
             sums = bit_sums(weight)
-            facts += [(name, tuple(weight.shape), sums) for name in names]  # Offloading unties weights.
+            facts += [(name, tuple(weight.shape), sums) for name in names]
         return hashlib.sha256(repr(sorted(facts)).encode()).hexdigest() if facts else ""
 
     def frozen_buffer_sums(self) -> dict[str, list[int]]:
+        return {name: bit_sums(buffer) for name, buffer in self._frozen_buffers().items()}
+
+    def _frozen_buffers(self) -> dict[str, torch.Tensor]:
         found = {name: getattr(module, attribute, None) for name, (module, attribute) in self._frozen_owners.items()}
-        return {name: bit_sums(buffer) for name, buffer in found.items() if buffer is not None and has_values(buffer)}
+        return {name: buffer for name, buffer in found.items() if buffer is not None and has_values(buffer)}
 
     def _offloaded(self) -> Iterator[tuple[list[str], torch.Tensor]]:
         """Loads one weight at a time. Another machine may hold the same weights on its GPU."""

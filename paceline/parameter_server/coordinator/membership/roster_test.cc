@@ -76,7 +76,7 @@ TEST_F(RosterTest, RefusesAnotherModelAndSaysWhatDiffers) {
   EXPECT_THAT(why(data), HasSubstr("99 samples, the run's has 100"));
   protocol::Join checkpoint = join(9);
   checkpoint.untrained = "another hash";
-  EXPECT_THAT(why(checkpoint), HasSubstr("is not trained is not the same"));
+  EXPECT_THAT(why(checkpoint), HasSubstr("the checksum of the frozen weights"));
 }
 
 TEST_F(RosterTest, NamesWhoIsMissingAndWhoIsSilent) {
