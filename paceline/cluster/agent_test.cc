@@ -59,6 +59,37 @@ TEST(AgentTest, ARunWaitsForItsScriptAndFailsWithIt) {
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Failed);
 }
 
+void fail_device(Rig& rig, std::uint32_t rank, const DeviceFailed& failure) {
+  rig.say(rank / 2, worker(rank), failure);
+  rig.end(rank / 2, worker(rank), 1);
+  rig.run(10s);
+}
+
+TEST(AgentTest, AMainWorkerWhoseDeviceKeepsFailingStaysOutAndTheRunGoesOn) {
+  Rig rig = training(1, {.is_script = true, .engine = Engine::Lockstep});
+  for (std::uint32_t life = 0; life <= Options{}.restarts; ++life) {
+    ASSERT_NE(rig.find(0, worker(0)), nullptr);
+    fail_device(rig, 0, {.step = 20, .end = 8});
+    rig.run(11min);
+  }
+  EXPECT_EQ(rig.find(0, worker(0)), nullptr);
+  EXPECT_THAT(rig.hosts[0].screen, HasSubstr("it stays out"));
+  EXPECT_EQ(rig.map(0).main_worker, 1U);
+  EXPECT_FALSE(rig.map(0).stopping);
+}
+
+TEST(AgentTest, OnlyDeviceErrorsOnTheSameSamplesAreTheScriptsFault) {
+  Rig rig = training(2);
+  for (const std::uint32_t rank : {2U, 3U}) fail_device(rig, rank, {.step = 20, .end = 8});
+  ASSERT_FALSE(rig.map(0).stopping) << "a host that has joined cannot end the run";
+  fail_device(rig, 0, {.step = 20, .begin = 8, .end = 16});
+  fail_device(rig, 0, {.step = 21, .end = 8});
+  fail_device(rig, 0, {.training = 1, .step = 20, .end = 8});
+  ASSERT_FALSE(rig.map(0).stopping);
+  fail_device(rig, 1, {.step = 20, .begin = 7, .end = 16});
+  EXPECT_THAT(rig.map(0).stopping.value().why, HasSubstr("worker 1 and worker 2"));
+}
+
 TEST(AgentTest, OnlyASecondCtrlCEndsARunAtOnce) {
   Rig rig = training(1);
   rig.give(0, kCtrlC);

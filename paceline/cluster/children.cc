@@ -28,6 +28,7 @@ struct Notes {
   void operator()(const OutOfMemory& lack) const {
     child.out_of_memory = std::max(child.out_of_memory.value_or(0), lack.samples);
   }
+  void operator()(const DeviceFailed& failed) const { child.device_failure = failed; }
 };
 
 }  // namespace

@@ -44,6 +44,7 @@ struct Child {
   std::optional<ExitCode> script_end = {};
   std::optional<WorkerRefused> refusal = {};
   std::optional<std::uint64_t> out_of_memory = {};
+  std::optional<DeviceFailed> device_failure = {};
 
   bool has_ended_well() const { return ended && ended->exit_code == 0 && ended->signal == 0; }
 };

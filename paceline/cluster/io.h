@@ -55,8 +55,9 @@ struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
-using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, Replicated,
-                           HandsOver, WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory>;
+using Event =
+    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, Replicated, HandsOver,
+                 WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed>;
 
 // ---- what people and new hosts ask ----
 

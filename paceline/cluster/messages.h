@@ -21,6 +21,16 @@ struct Death {
   bool operator==(const Death&) const = default;
 };
 
+// A script has ended with an error of its device, such as a CUDA or an ECC error. It was training
+// the positions [begin, end) of a step. Outside a step, that range is empty.
+struct DeviceFailed {
+  std::uint64_t training = 0;  // Number of the script's earlier trainings.
+  std::uint64_t step = 0;
+  std::uint64_t begin = 0;
+  std::uint64_t end = 0;
+  bool operator==(const DeviceFailed&) const = default;
+};
+
 // A host reports a worker, or the evaluator, once a process of it has ended.
 struct WorkerReport {
   enum class State : std::uint8_t { Runs, Returns, Gone };
@@ -29,6 +39,7 @@ struct WorkerReport {
   std::uint64_t deaths = 0;  // The coordinator hears of each of them.
   Death last = {};
   std::optional<std::uint64_t> out_of_memory = {};  // As in ProcessDied.
+  std::optional<DeviceFailed> device_failure = {};  // That of the last process.
   bool operator==(const WorkerReport&) const = default;
 };
 

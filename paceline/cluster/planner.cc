@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/device_failures.h"
 #include "paceline/cluster/hosts.h"
 #include "paceline/cluster/placement.h"
 
@@ -105,6 +106,7 @@ void Planner::plan_stop(ClusterMap& map) {
     const RunEnd& end = *report->script_end;
     if (main == kFirstHost || !is_stop_request(end.exit_code)) request_stop(map, end);
   }
+  if (const auto end = find_script_fault(map, reports_)) request_stop(map, *end);
   report = reports_.of(kFirstHost);
   if (report != nullptr && report->stop) request_stop(map, *report->stop);
   report = reports_.of(parts_.self);

@@ -17,4 +17,8 @@ std::optional<Time> Restarts::after_death(Time now, int signal) {
   return now + std::chrono::seconds(1U << doublings);
 }
 
+std::optional<Time> Restarts::after_device_failure(Time now) {
+  return ++device_failures_ > max_crashes_ ? std::nullopt : after_death(now, 0);
+}
+
 }  // namespace paceline::core::agent

@@ -20,11 +20,15 @@ class Restarts {
 
   // `signal` has ended the process, or is 0. Returns when it restarts, or null if it does not.
   std::optional<Time> after_death(Time now, int signal);
+  // An error of the device is a crash that time does not forgive. Otherwise a lone worker could go
+  // back to its checkpoint and fail at the same step without end.
+  std::optional<Time> after_device_failure(Time now);
 
  private:
   std::uint64_t max_crashes_;
   std::uint64_t crashes_ = 0;
   std::uint64_t kills_ = 0;
+  std::uint64_t device_failures_ = 0;
   Time last_{};  // Time at which the process last ended.
 };
 

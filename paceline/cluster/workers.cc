@@ -99,11 +99,14 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   // Leaving on request is no failure, and the run has said why it refuses a worker.
   if (has_left(child) || child.refusal) slot.report.last.exit_code = 0;
   slot.report.out_of_memory = child.out_of_memory;
+  slot.report.device_failure = child.device_failure;
   if (child.has_ended_well() || child.refusal || !may_start) return;
   const std::string name = to_string(slot.report.node);
+  const char* const outlook = due                    ? "; it is started again"
+                              : child.device_failure ? "; it stays out of the run"
+                                                     : "";
   parts_.turn.notify(has_left(child) ? cat(name, " has left: it was told to")
-                                     : cat(name, " is lost: ", child.ended->cause,
-                                           due ? "; it is started again" : ""));
+                                     : cat(name, " is lost: ", child.ended->cause, outlook));
 }
 
 // Returns false if the others should go on without the main script's process.
@@ -115,7 +118,7 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
   } else if (child.has_ended_well()) {
     end = end_of_healthy_script(child);
   } else if (slot.report.state == WorkerState::Gone && child.ended->signal == 0 &&
-             !has_left(child)) {
+             !has_left(child) && !child.device_failure) {
     end.why = cat("the script has failed with exit code ", child.ended->exit_code);
     if (child.script_end == ExitCode::Ok) late_failure_ = end.why;
   } else {
@@ -126,10 +129,11 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
 }
 
 // A worker that has never trained would fail again, unless somebody has killed it. The main script
-// does not restart after an exception, because the user should see it.
+// does not restart after an exception of its own, because the user should see it.
 std::optional<Time> Workers::restart_time(Slot& slot, const Child& child) const {
   if (must_start_anew(child)) return parts_.turn.now;
   if (child.refusal) return std::nullopt;
+  if (child.device_failure) return slot.restarts.after_device_failure(parts_.turn.now);
   int signal = child.ended->signal;
   if (child.out_of_memory.value_or(0) > 0) {
     // Count it as a kill, which has the larger restart budget, because the next process takes fewer

@@ -23,7 +23,7 @@
 namespace paceline::core {
 
 // python/paceline/_agreement/facts.py gives each fact one of these topics. `model` stands for the
-// frozen weights, which may differ from a checkpoint's, but never between two machines.
+// frozen weights, which may differ by rounding. frozen.py beside it describes them.
 inline constexpr std::array<std::string_view, 6> kTopics = {"data",     "model",    "optimizer",
                                                             "schedule", "versions", "code"};
 

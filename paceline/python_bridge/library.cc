@@ -221,6 +221,16 @@ void paceline_out_of_memory(int to_agent, std::uint64_t samples) {
                  kTimeoutMs);
 }
 
+// Tells the agent that the script ends with an error of its device. See core::agent::DeviceFailed.
+void paceline_device_failed(int to_agent, const char* error, std::uint64_t training,
+                            std::uint64_t step, std::uint64_t begin, std::uint64_t end) {
+  constexpr int kTimeoutMs = 5000;
+  const core::Stop stop{ExitCode::Failed, cat("its device has failed: ", error)};
+  const core::agent::DeviceFailed failed{training, step, begin, end};
+  os::write_line(to_agent, runtime::to_line(runtime::Event(failed)), kTimeoutMs);
+  os::write_line(to_agent, runtime::to_line(runtime::Event(stop)), kTimeoutMs);
+}
+
 // Gives the agent an error of the package that has ended the script.
 void paceline_refuse(int to_agent, const char* why) {
   constexpr int kTimeoutMs = 5000;

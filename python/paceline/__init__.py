@@ -91,6 +91,7 @@ __all__ = [
 
 if environment.settings:
     importlib.import_module("paceline._base.refusals").install(environment.settings)
+    importlib.import_module("paceline._base.device_errors").install(environment.settings)
     versions.require("torch")
     if not environment.settings.is_child:  # The children of one script must not all draw the same numbers.
         importlib.import_module("paceline._data.generators").seed_alike(environment.settings.seed)

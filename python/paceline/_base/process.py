@@ -91,6 +91,18 @@ def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and is_main else SystemExit(code)
 
 
+def at_exit(finish: Callable[[BaseException | None], None]) -> None:
+    """Calls `finish` at the exit of this process, with the script's error, if any."""
+    process = os.getpid()
+
+    def on_exit() -> None:
+        if os.getpid() == process:
+            with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                finish(_FailingExit.cause or getattr(sys, "last_value", None))  # Python sets it when it prints a traceback.
+
+    atexit.register(on_exit)
+
+
 def watch(drain: Callable[[], None], finish: Callable[[BaseException | None], None]) -> None:
     """Calls `finish` at exit with the script's error, if any, and `drain` on SIGTERM and SIGUSR1 unless the script handles them."""
     global _signals
@@ -103,12 +115,7 @@ def watch(drain: Callable[[], None], finish: Callable[[BaseException | None], No
         else:
             os.kill(os.getpid(), number)
 
-    def on_exit() -> None:
-        if os.getpid() == process:
-            with contextlib.suppress(SystemExit, KeyboardInterrupt):
-                finish(_FailingExit.cause or getattr(sys, "last_value", None))  # Python sets it when it prints a traceback.
-
-    atexit.register(on_exit)
+    at_exit(finish)
     if threading.current_thread() is threading.main_thread():
         _signals = _Signals(on_signal)
         for number in (signal.SIGTERM, signal.SIGUSR1):

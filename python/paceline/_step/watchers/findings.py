@@ -12,7 +12,8 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
-from paceline._base.backend import Backend, Effect, report_unchecked
+from paceline._base import device_errors
+from paceline._base.backend import Backend, Effect, Part, report_unchecked
 from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.order import Order
@@ -119,6 +120,11 @@ def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
 def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
     if replica.progress.step > 1 and replica.optimizers and not replica.progress.updates and setup.settings.is_main_now:
         logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
+
+
+def exit_if_device_failed(setup: Setup, step: Step | None, error: BaseException | None) -> None:
+    parts = step.window.parts if step else []
+    device_errors.exit_after(error, setup.settings.to_agent, setup.phase.training, parts[0] if parts else Part(0, 0, 0))
 
 
 def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:

@@ -1,0 +1,58 @@
+"""A failing GPU raises an exception, and leaves its process alive. This module turns that exception into the loss of a worker.
+
+A script's broken kernel raises the same errors. The run tells the two apart (paceline/cluster/device_failures.h).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import re
+import sys
+
+from paceline._base import environment, process
+
+# PyTorch before 2.8 has no AcceleratorError, and the libraries raise a plain RuntimeError in all versions.
+_OF_DEVICE = re.compile(r"\b(CUDA( driver| runtime| unknown)?|HIP|ECC|cuDNN|cuFFT|cusolver) error|Triton Error \[", re.IGNORECASE)
+# A bare "device-side assert" would match PyTorch's advice below each CUDA error.
+_OF_SCRIPT = re.compile("device-side assert triggered|out of memory|_ALLOC(ATION)?_FAILED")
+
+
+def find(error: BaseException | None) -> str:
+    """Returns the first line of the device's error that has led to this exception, or an empty text.
+
+    A device-side assert and a lack of memory are no errors of the device, and neither is what follows from them.
+    """
+    found = ""
+    for _ in range(16):  # Causes can form a circle.
+        text = str(error).strip() if isinstance(error, RuntimeError) else ""
+        if _OF_SCRIPT.search(text):
+            return ""
+        if _OF_DEVICE.search(text) or type(error).__name__ == "AcceleratorError":
+            found = text.partition("\n")[0][:300]
+        error = error and (error.__cause__ or error.__context__)
+    return found
+
+
+def install(settings: environment.Settings) -> None:
+    """Covers the time before the first step, as in `model.cuda()`. Later the session knows the samples, and comes first."""
+    if settings.to_agent >= 0:
+        to_agent = os.dup(settings.to_agent)  # A worker that fails to start closes its own descriptor.
+        process.at_exit(lambda error: exit_after(error, to_agent))
+
+
+def exit_after(error: BaseException | None, to_agent: int, training: int = 0, part: tuple[int, int, int] = (0, 0, 0)) -> None:
+    """Tells the agent and ends the process, if the device has caused `error`. `part` is the `Part` that the script was training.
+
+    The process does not clean up. The run must not take a replica from a broken device, and each call to that device may hang.
+    """
+    if to_agent < 0 or not (text := find(error)):
+        return
+    report = environment.library().paceline_device_failed
+    report.restype, report.argtypes = None, [ctypes.c_int, ctypes.c_char_p, *[ctypes.c_uint64] * 4]
+    report(to_agent, text.encode(errors="replace"), training, *part)
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(Exception):  # The script may have closed or replaced it.
+            stream.flush()
+    os._exit(1)

@@ -1,0 +1,25 @@
+"""Which exceptions are errors of the device."""
+
+import pytest
+from paceline._base import device_errors
+
+ADVICE = "\nFor debugging consider passing CUDA_LAUNCH_BLOCKING=1\nCompile with `TORCH_USE_CUDA_DSA` to enable device-side assertions.\n"
+
+
+def raised_after(first, later):
+    later.__context__ = RuntimeError(first + ADVICE)
+    return later
+
+
+@pytest.mark.parametrize("text", ["CUDA error: unspecified launch failure", "cuDNN error: CUDNN_STATUS_EXECUTION_FAILED"])
+def test_an_error_of_the_device_shows_behind_a_failed_cleanup(text):
+    assert device_errors.find(raised_after(text, KeyError("loss"))) == text
+
+
+@pytest.mark.parametrize("text", ["device-side assert triggered", "out of memory", "CUBLAS_STATUS_ALLOC_FAILED"])
+def test_an_assert_and_a_lack_of_memory_explain_later_errors(text):
+    assert not device_errors.find(raised_after(f"CUDA error: {text}", RuntimeError("CUDA error: unknown error")))
+
+
+def test_a_tensor_on_the_wrong_device_is_no_error_of_that_device():
+    assert not device_errors.find(RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu!"))
