@@ -42,13 +42,17 @@ def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
 def copy_all(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -> None:
     """Copies each source to its target, in few calls. Gradient mode must be off."""
     for group_targets, group_sources in _by_type(targets, sources):
-        torch._foreach_copy_(group_targets, group_sources)
+        copy_alike(group_targets, group_sources)
 
 
-def scale_all(tensors: Sequence[torch.Tensor], factor: float) -> None:
-    """Multiplies the tensors in place, in few calls."""
-    for (group,) in _by_type(tensors) if factor != 1 else ():
-        torch._foreach_mul_(group, factor)
+def copy_alike(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    """Does what `copy_all` does, in one call. A list on an accelerator must have one dtype and one device."""
+    torch._foreach_copy_(targets, sources)
+
+
+def buffers_at(places: Iterable[tuple[torch.nn.Module, str]]) -> list[Any]:
+    """Returns these attributes of modules. For a buffer, `getattr` takes ten times as long."""
+    return [module._buffers[name] if name in module._buffers else getattr(module, name) for module, name in places]
 
 
 def flatten(tensors: list[torch.Tensor]) -> torch.Tensor:
@@ -61,7 +65,7 @@ def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
     is_narrow = all(tensor.dtype in (torch.float16, torch.bfloat16, torch.float32) for tensor in tensors)
     dtype = torch.float32 if is_narrow else None
     norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
-    return torch.linalg.vector_norm(torch.stack([norm.float() for norm in norms]))  # type: ignore[no-any-return]
+    return torch.linalg.vector_norm(torch.stack(norms if is_narrow else [norm.float() for norm in norms]))  # type: ignore[no-any-return]
 
 
 def has_scaled(scaler: torch.amp.GradScaler) -> bool:
@@ -77,7 +81,7 @@ def loss_scale(scaler: torch.amp.GradScaler) -> float | torch.Tensor:
 
 def count_writes(tensors: Iterable[torch.Tensor]) -> int:
     """Returns how often the tensors were changed in place. Writes through `.data` do not count."""
-    return sum(tensor._version for tensor in tensors)
+    return sum([tensor._version for tensor in tensors])
 
 
 def after_backward(callback: Callable[[], None]) -> None:

@@ -220,6 +220,11 @@ def test_only_messages_cross_and_doctor_finds_a_missing_wait(monkeypatch):
     subprocess.run([sys.executable, "-c", COPIES], check=True)
 
 
+def test_many_tensors_need_few_operators_on_the_device(monkeypatch):
+    monkeypatch.setenv("TEST_DEVICE", "sim")
+    subprocess.run([sys.executable, "-m", "pytest", "-p", "sim_device", ROOT / "tests/python/test_bulk.py"], check=True)
+
+
 def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text((ROOT / "tests/e2e/quick_start/sitecustomize.py").read_text() + "import sim_device")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")

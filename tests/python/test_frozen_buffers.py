@@ -5,7 +5,6 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
-from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel
 from torch import nn
 
@@ -25,7 +24,8 @@ class Quantized(nn.Module):
 def test_quantized_weights_are_hashed_and_never_copied():
     layer = Quantized()
     model = FlatModel([layer])
-    assert list(Savepoint(model).buffers) == model.names[: model.buffer_count] == ["largest_input"] and not model.inexact_tensors()
+    assert len(model.save_buffers().values()) == 1
+    assert list(model.all_buffers()) == model.names[: model.buffer_count] == ["largest_input"] and not model.inexact_tensors()
     before = model.frozen_hash()
     layer.qweight[1, 1] += 1
     assert model.frozen_hash() != before

@@ -7,7 +7,7 @@ import ctypes
 import hashlib
 import random
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy
@@ -47,7 +47,8 @@ def offset_seeds(offset: int) -> None:
 
 def global_states(devices: Sequence[torch.device]) -> list[object]:
     """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those of the devices."""
-    states = [_bytes_of(torch.default_generator.get_state()), _state_of(random), _state_of(numpy.random)]
+    numpy_state = _without_arrays(numpy.random.get_state(legacy=False), numpy.ndarray.tobytes)
+    states = [_bytes_of(torch.default_generator.get_state()), random.getstate(), numpy_state]
     for device in devices:
         if read := getattr(getattr(torch, device.type, None), "get_rng_state", None):
             states.append(_bytes_of(read(device)))
@@ -149,7 +150,7 @@ def _state_of(generator: Any) -> Any:
     return _without_arrays(generator.get_state(legacy=False))
 
 
-def _without_arrays(value: Any) -> Any:
+def _without_arrays(value: Any, convert: Callable[[Any], object] = numpy.ndarray.tolist) -> Any:
     if isinstance(value, dict):
-        return {key: _without_arrays(entry) for key, entry in value.items()}
-    return value.tolist() if isinstance(value, numpy.ndarray) else value
+        return {key: _without_arrays(entry, convert) for key, entry in value.items()}
+    return convert(value) if isinstance(value, numpy.ndarray) else value

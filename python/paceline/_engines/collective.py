@@ -12,6 +12,7 @@ import torch
 
 from paceline._base.backend import Exchange, Rerouted
 from paceline._engines.group import Group
+from paceline._state.bulk import positions_by
 from paceline._state.norms import Norm
 from paceline._state.tensors import FlatModel, FlatView
 
@@ -40,20 +41,22 @@ class TypedView(FlatView):
         self._homes = [own] * model.buffer_count + [self.parts[dtype] for dtype in types]
         self.vector, self.offsets = buffers, model.offsets
         self.views = [home.views[index] for index, home in enumerate(self._homes)]
+        self._shares: dict[tuple[int, ...], list[tuple[FlatView, list[int], list[int]]]] = {}
 
     def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        for home, own in self._by_home(bucket, tensors).items():
-            home.load(list(own), list(own.values()), scale)
+        for home, indices, positions in self._by_home(tuple(bucket)):
+            home.load(indices, [tensors[position] for position in positions], scale)
 
     def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        for home, own in self._by_home(bucket, tensors).items():
-            home.store(list(own), list(own.values()), scale)
+        for home, indices, positions in self._by_home(tuple(bucket)):
+            home.store(indices, [tensors[position] for position in positions], scale)
 
-    def _by_home(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None]) -> dict[FlatView, dict[int, torch.Tensor | None]]:
-        found: dict[FlatView, dict[int, torch.Tensor | None]] = {}
-        for index, tensor in zip(bucket, tensors):
-            found.setdefault(self._homes[index], {})[index] = tensor
-        return found
+    def _by_home(self, bucket: tuple[int, ...]) -> list[tuple[FlatView, list[int], list[int]]]:
+        """Returns each vector that has tensors of the bucket, with their indices in the model and their positions in the bucket."""
+        if bucket not in self._shares:
+            groups = positions_by(self._homes[index] for index in bucket)
+            self._shares[bucket] = [(self._homes[bucket[group[0]]], [bucket[position] for position in group], group) for group in groups]
+        return self._shares[bucket]
 
 
 class CollectiveExchange:

@@ -20,7 +20,8 @@ class LendingView(FlatView):
     def __init__(self, library: ctypes.CDLL, model: FlatModel, vector: torch.Tensor) -> None:
         self._library, self._header = library, len(model.names) + 1
         super().__init__(model.shapes, vector[self._header :])
-        self._large = {index for index in range(model.buffer_count, len(model.names)) if model.shapes[index].numel() > SMALL}
+        parameters = enumerate(model.parameters, model.buffer_count)
+        self._large = {index for index, parameter in parameters if parameter.is_cpu and parameter.numel() > SMALL}
         self._lent: dict[int, torch.Tensor] = {}  # The worker has pointers to these.
         self._means: set[int] = set()
 
@@ -28,36 +29,37 @@ class LendingView(FlatView):
         self._means, self._lent = set(self._lent), {}
 
     def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        others = {}
-        for index, tensor in zip(bucket, tensors):
-            if (
-                tensor is not None
-                and self._suits(index, tensor, scale)
-                and self._library.paceline_lockstep_lend(*self._place(index, tensor))
-            ):
-                self._lent[index] = tensor.detach()
-            else:
-                others[index] = tensor
-        super().load(list(others), list(others.values()), scale)
+        lent = {index for index in sorted(self._large.intersection(bucket)) if self._lend(index, tensors[bucket.index(index)], scale)}
+        if lent:
+            others = {index: tensor for index, tensor in zip(bucket, tensors) if index not in lent}
+            bucket, tensors = list(others), list(others.values())
+        super().load(bucket, tensors, scale)
 
     def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        others = dict(zip(bucket, tensors))
+        others = list(tensors)
         for index in self._means.intersection(bucket):
-            if (tensor := others[index]) is not None and self._suits(index, tensor, scale):
+            position = bucket.index(index)
+            if (tensor := others[position]) is not None and self._suits(index, tensor, scale):
                 self._library.paceline_lockstep_read_mean(*self._place(index, tensor))
                 torch.autograd.graph.increment_version(tensor)
-                del others[index]
+                others[position] = None
             elif tensor is not None:
                 self.values(index)
-        super().store(list(others), list(others.values()), scale)
+        super().store(bucket, others, scale)
 
     def values(self, index: int) -> torch.Tensor:
         if index in self._means:
             self._library.paceline_lockstep_read_mean(*self._place(index, self.views[index]))
         return self.views[index]
 
+    def _lend(self, index: int, tensor: torch.Tensor | None, scale: float) -> bool:
+        if tensor is not None and self._suits(index, tensor, scale) and self._library.paceline_lockstep_lend(*self._place(index, tensor)):
+            self._lent[index] = tensor.detach()
+            return True
+        return False
+
     def _suits(self, index: int, tensor: torch.Tensor, scale: float) -> bool:
-        is_plain = index in self._large and type(tensor) is torch.Tensor and transfers.is_plain(tensor)
+        is_plain = type(tensor) is torch.Tensor and transfers.is_plain(tensor)
         return is_plain and scale == 1 and tensor.shape == self.views[index].shape
 
     def _place(self, index: int, tensor: torch.Tensor) -> tuple[int, int, int]:

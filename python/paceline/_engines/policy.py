@@ -32,7 +32,7 @@ from paceline._engines.stopwatch import Stopwatch
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state import state
 from paceline._state.replica import Replica
-from paceline._state.tensors import FlatModel, chunks_of
+from paceline._state.tensors import FlatModel, chunks_of, crossing_type
 from paceline.errors import InvalidArgument
 
 _SIGNATURES: Signatures = {
@@ -76,7 +76,7 @@ def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
         for chunk in chunks_of(tensors, model.offsets):
             slices = (shard[max(0, chunk.start - start) : max(0, chunk.stop - start)] for shard, start in zip(shards, starts))
             first, *others = filter(len, slices)
-            chunk.unpack(transfers.upload(torch.cat([first, *others]) if others else first, chunk.device, chunk.crossing_type(1)))
+            chunk.unpack(transfers.upload(torch.cat([first, *others]) if others else first, chunk.device, crossing_type(chunk.dtype, 1)))
 
     model.copier.run(job, tensors)
 

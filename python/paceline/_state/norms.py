@@ -10,9 +10,11 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
+from paceline._state.bulk import stackable, try_stack
 from paceline._state.tensors import SMALL
 
 _BLOCKS = 16
+_STACK = 1 << 20  # Maximum number of values in one stack.
 
 
 class Norm:
@@ -36,14 +38,40 @@ class Norm:
         return math.sqrt(self._squares + sum(float(norm) ** 2 for norm in self._others))
 
 
-def sample_rows(tensors: Sequence[torch.Tensor], step: int) -> list[torch.Tensor]:
-    """Returns the small tensors, and a block of rows from each large one. The blocks take turns, and all workers choose the same."""
-    sample = []
-    for tensor in tensors:
-        blocks = min(_BLOCKS, tensor.numel() // SMALL, *tensor.shape[:1])
-        if blocks > 1:
-            begin, end = (tensor.shape[0] * (step % blocks + edge) // blocks for edge in (0, 1))
-            sample.append(tensor.narrow_copy(0, begin, end - begin) if tensor.is_sparse else tensor[begin:end])
-        else:
-            sample.append(tensor)
-    return sample
+class GradientSampler:
+    """Condenses the gradients of a model to few tensors for `Norm`. It measures small gradients of one shape as a stack."""
+
+    def __init__(self, parameters: Sequence[torch.Tensor]) -> None:
+        self._groups: list[list[int]] = []
+        for positions in stackable(parameters):
+            first = parameters[positions[0]]
+            count = 1 if first.is_cpu and first.numel() > SMALL else max(1, _STACK // first.numel())
+            self._groups += [positions[begin : begin + count] for begin in range(0, len(positions), count)]
+
+    @torch.no_grad()
+    def sample(self, gradients: Sequence[torch.Tensor | None], step: int | None) -> list[torch.Tensor]:
+        """The result has the norm of the small gradients and of a block of rows from each large one. Without a step, all rows count."""
+        sample = []
+        for positions in self._groups:
+            members = [gradient for position in positions if (gradient := gradients[position]) is not None]
+            if (stack := try_stack(members)) is None:
+                sample += [sample_rows(member, step) for member in members]
+            else:  # Only the norm stays, so the stacks do not add up to a copy of the gradients.
+                sample.append(_norm_of(sample_rows(stack, step, row_dim=1)))
+        return sample
+
+
+def _norm_of(tensor: torch.Tensor) -> torch.Tensor:
+    if transfers.is_plain(tensor):
+        values = tensor.view(-1)
+        return values.dot(values).sqrt()
+    return torch.linalg.vector_norm(tensor, dtype=torch.promote_types(tensor.dtype, torch.float32))  # type: ignore[no-any-return]
+
+
+def sample_rows(tensor: torch.Tensor, step: int | None, row_dim: int = 0) -> torch.Tensor:
+    """Returns a block of rows. The blocks take turns, and all workers choose the same."""
+    shape = tensor.shape[row_dim:]
+    if step is None or (blocks := min(_BLOCKS, shape.numel() // SMALL, *shape[:1])) <= 1:
+        return tensor
+    begin, end = (shape[0] * (step % blocks + edge) // blocks for edge in (0, 1))
+    return (tensor.narrow_copy if tensor.is_sparse else tensor.narrow)(row_dim, begin, end - begin)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import torch
 
-from paceline import _compat
 from paceline._data.generators import Generators
 from paceline._state.tensors import FlatModel
 
@@ -17,13 +16,13 @@ class Savepoint:
 
     def __init__(self, model: FlatModel) -> None:
         self._model = model
-        self.buffers = {name: buffer.clone() for name, buffer in model.all_buffers().items()}
+        self._buffers = model.save_buffers()
         self._generators = Generators().states()
         self._had_gradient = [parameter.grad is not None for parameter in model.parameters]
 
     @torch.no_grad()
     def roll_back(self) -> None:
-        _compat.copy_all(list(self._model.all_buffers().values()), list(self.buffers.values()))
+        self._model.restore_buffers(self._buffers)
         if not self._model.added:  # A new layer keeps the weights that it has drawn.
             self.restore_generators()
         for parameter, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.

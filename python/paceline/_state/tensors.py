@@ -5,9 +5,10 @@ from __future__ import annotations
 import hashlib
 import itertools
 import math
+import operator
 import weakref
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import torch
 from torch.nn.parameter import is_lazy
@@ -15,6 +16,7 @@ from torch.optim import Optimizer
 
 from paceline import _compat
 from paceline._base import transfers
+from paceline._state.bulk import Snapshot, ViewCopier
 from paceline.errors import InvalidArgument
 
 SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
@@ -23,6 +25,7 @@ _CHUNK = 1 << 20  # Maximum number of floats in one transfer.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
 _QUANTIZED = {"qweight", "qzeros", "scales", "g_idx", "weight", "weight_scale", "bias"}  # Buffers in the formats of GPTQ, AWQ and int8.
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
+_gradient_type = operator.attrgetter("grad_dtype" if hasattr(torch.Tensor, "grad_dtype") else "dtype")
 
 
 def has_values(tensor: torch.Tensor) -> bool:
@@ -82,10 +85,11 @@ class Chunk:
     def unpack(self, values: torch.Tensor) -> None:
         _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
 
-    def crossing_type(self, scale: float) -> torch.dtype:
-        """Returns the narrowest type that loses nothing."""
-        keeps_digits = scale == 1 or (self.dtype == torch.bfloat16 and math.frexp(scale)[0] == 0.5)
-        return self.dtype if self.dtype.itemsize == 2 and keeps_digits else torch.float32
+
+def crossing_type(dtype: torch.dtype, scale: float) -> torch.dtype:
+    """Returns the narrowest type in which scaled values cross between a device and the host without a loss."""
+    keeps_digits = scale == 1 or (dtype == torch.bfloat16 and math.frexp(scale)[0] == 0.5)
+    return dtype if dtype.itemsize == 2 and keeps_digits else torch.float32
 
 
 def chunks_of(tensors: Sequence[torch.Tensor | None], offsets: Sequence[int]) -> list[Chunk]:
@@ -111,6 +115,74 @@ def _slices(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
             yield from _slices(row)
 
 
+class _CopyPlan:
+    """The views and transfers that copy one bucket to a vector and back. It serves all steps whose tensors have the same `signature`.
+
+    Between an accelerator and the host, each chunk passes through a staging buffer on the accelerator. The chunks share that buffer,
+    which is safe because one stream runs all their copies in order.
+    """
+
+    def __init__(self, flat: FlatView, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], signature: object) -> None:
+        self.signature = signature
+        present = {position: tensor for position, tensor in enumerate(tensors) if tensor is not None}
+        direct = {position: bucket[position] for position, tensor in present.items() if tensor.is_cpu or not flat.vector.is_cpu}
+        self._direct = ViewCopier({position: flat.views[index] for position, index in direct.items()}, tensors)
+        self._direct_spans = flat.spans(direct.values())
+        self._absent_spans = flat.spans(index for position, index in enumerate(bucket) if position not in present)
+        self._staged = [position for position in present if position not in direct]
+        self._large = [place for place, position in enumerate(self._staged) if present[position].numel() > _CHUNK]
+        self._transfers: list[_Transfer] = []
+        pieces, first = self._pieces(tensors), 0
+        offsets = [flat.offsets[bucket[position]] for position in self._staged]
+        for chunk in chunks_of([tensors[position] for position in self._staged], offsets):
+            staging = flat.staging_buffer(chunk)
+            views = dict(enumerate(chunk.split(staging), first))
+            self._transfers.append(_Transfer(flat.vector[chunk.span], staging, ViewCopier(views, pieces)))
+            first += len(views)
+
+    def load(self, tensors: Sequence[torch.Tensor | None], scale: float) -> None:
+        factor = 1 / scale if scale else math.inf  # A GradScaler reaches 0 after many overflows.
+        self._direct.load(tensors)
+        self._scale_direct(factor)
+        pieces = self._pieces(tensors)
+
+        def pack(transfer: _Transfer) -> torch.Tensor:
+            transfer.views.load(pieces)
+            values = transfer.staging
+            return (values if scale == 1 else values.float() * factor).to(crossing_type(values.dtype, scale))
+
+        for transfer, values in zip(self._transfers, transfers.download(map(pack, self._transfers))):
+            transfer.span.copy_(values)
+        for span in self._absent_spans:
+            span.zero_()
+
+    def store(self, tensors: Sequence[torch.Tensor | None], scale: float) -> None:
+        self._scale_direct(scale)
+        self._direct.store(tensors)
+        pieces = self._pieces(tensors)
+        for span, staging, views in self._transfers:
+            values = transfers.upload(span, staging.device, crossing_type(staging.dtype, scale))
+            staging.copy_(values if scale == 1 else values.float() * scale)
+            views.store(pieces)
+
+    def _scale_direct(self, factor: float) -> None:
+        for span in self._direct_spans if factor != 1 else ():
+            span.mul_(factor)
+
+    def _pieces(self, tensors: Sequence[Any]) -> list[torch.Tensor]:
+        """Returns the pieces of all chunks."""
+        pieces = [tensors[position] for position in self._staged]
+        for place in reversed(self._large):
+            pieces[place : place + 1] = _slices(pieces[place].detach())
+        return pieces
+
+
+class _Transfer(NamedTuple):
+    span: torch.Tensor  # Part of the vector on the host.
+    staging: torch.Tensor
+    views: ViewCopier  # Views of `staging`.
+
+
 class FlatView:
     """A vector on the CPU or on the model's only device, with a view for each tensor of a `FlatModel`.
 
@@ -121,6 +193,8 @@ class FlatView:
         self.vector = vector
         self.offsets = [0, *itertools.accumulate(shape.numel() for shape in shapes)]
         self.views = [vector[begin:end].view(shape) for begin, end, shape in zip(self.offsets, self.offsets[1:], shapes)]
+        self._plans: dict[tuple[int, int], _CopyPlan] = {}  # By the first and the last index of their buckets.
+        self._staging: dict[tuple[torch.device, torch.dtype], torch.Tensor] = {}
 
     def values(self, index: int) -> torch.Tensor:
         return self.views[index]
@@ -131,34 +205,35 @@ class FlatView:
 
     def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         """Copies the tensors of a bucket into the vector, divided by `scale`. None stands for zeros."""
-        views, direct, chunks = self._by_place(bucket, tensors)
-        _compat.copy_all(views, direct)
-        factor = 1 / scale if scale else math.inf  # A GradScaler reaches 0 after many overflows.
-        _compat.scale_all(views, factor)
-        packed = ((source.pack() if scale == 1 else source.pack().float() * factor).to(source.crossing_type(scale)) for source in chunks)
-        for chunk, values in zip(chunks, transfers.download(packed)):
-            self.vector[chunk.span].copy_(values)
-        for index, tensor in zip(bucket, tensors):
-            if tensor is None:
-                self.views[index].zero_()
+        if bucket:
+            self._plan(bucket, tensors).load(tensors, scale)
 
     def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
         """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
-        views, direct, chunks = self._by_place(bucket, tensors)
-        _compat.scale_all(views, scale)
-        _compat.copy_all(direct, views)
-        for chunk in chunks:
-            values = transfers.upload(self.vector[chunk.span], chunk.device, chunk.crossing_type(scale))
-            chunk.unpack(values if scale == 1 else values.float() * scale)
+        if bucket:
+            self._plan(bucket, tensors).store(tensors, scale)
 
-    def _by_place(
-        self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None]
-    ) -> tuple[list[torch.Tensor], list[torch.Tensor], list[Chunk]]:
-        """Returns the views for the tensors that need no staging, those tensors, and the chunks of the others."""
-        takes_all = not self.vector.is_cpu
-        direct = {index: tensor for index, tensor in zip(bucket, tensors) if tensor is not None and (tensor.is_cpu or takes_all)}
-        others = [None if index in direct else tensor for index, tensor in zip(bucket, tensors)]
-        return [self.views[index] for index in direct], list(direct.values()), chunks_of(others, [self.offsets[index] for index in bucket])
+    def spans(self, indices: Iterable[int]) -> list[torch.Tensor]:
+        """Returns the floats of these tensors, with one view for all that follow each other."""
+        starts: dict[int, int] = {}  # By the ends of their spans.
+        for index in indices:
+            starts[self.offsets[index + 1]] = starts.pop(self.offsets[index], self.offsets[index])
+        return [self.vector[start:stop] for stop, start in starts.items()]
+
+    def staging_buffer(self, chunk: Chunk) -> torch.Tensor:
+        """Returns room for the chunk on its device. All chunks of one device and type get the same memory."""
+        if (key := (chunk.device, chunk.dtype)) not in self._staging:
+            self._staging[key] = torch.empty(min(_CHUNK, self.offsets[-1]), dtype=chunk.dtype, device=chunk.device)
+        return self._staging[key][: chunk.stop - chunk.start]
+
+    def _plan(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None]) -> _CopyPlan:
+        signature = bucket, [None if tensor is None else tensor.is_cpu or (tensor.dtype, tensor.device) for tensor in tensors]
+        key = bucket[0], bucket[-1]
+        if key not in self._plans or self._plans[key].signature != signature:
+            if len(self._plans) > 2 * len(self.views):
+                self._plans.clear()
+            self._plans[key] = _CopyPlan(self, bucket, tensors, signature)
+        return self._plans[key]
 
 
 class FlatModel:
@@ -219,6 +294,7 @@ class FlatModel:
             )
         self.names = [name for tensor, (name, _, _) in buffers.items() if tensor.is_floating_point()]
         self.buffer_count = len(self.names)
+        self._vector_owners = [self._owners[name] for name in self.names]
         self.names += [self._aliases[weight][0] for weight in self.parameters]
         self.shapes = [tensor.shape for tensor in self.tensors()]
         self.offsets = [0, *itertools.accumulate(shape.numel() for shape in self.shapes)]
@@ -229,7 +305,8 @@ class FlatModel:
             if self.offsets[end] - self.offsets[begin] >= floats or end == len(self.names):
                 self.buckets.append(range(begin, end))
                 begin = end
-        self._one_per_device = {weight.device: weight for weight in self._aliases if not weight.is_meta}.values()
+        self.one_per_device = {weight.device: weight for weight in self._aliases if not weight.is_meta}.values()
+        self._ids = set(map(id, self._aliases))  # The hash of a tensor is a slow Python function.
         self.copier = transfers.Copier()
         self._step_end: list[transfers.Mark] = []
 
@@ -246,11 +323,21 @@ class FlatModel:
 
     def all_buffers(self) -> dict[str, torch.Tensor]:
         """Returns all buffers but the frozen ones. Autograd does not notice writes to them, so a pending backward pass still works."""
-        return {name: getattr(*owner).data for name, owner in self._owners.items()}
+        return {name: buffer.data for name, buffer in zip(self._owners, _compat.buffers_at(self._owners.values()))}
 
     def buffers(self) -> list[torch.Tensor]:
         """Returns the buffers in the vector."""
-        return [getattr(*self._owners[name]).data for name in self.names[: self.buffer_count]]
+        return [buffer.data for buffer in _compat.buffers_at(self._vector_owners)]
+
+    def save_buffers(self) -> Snapshot:
+        """Returns a copy of `all_buffers`."""
+        return Snapshot(_compat.buffers_at(self._owners.values()))
+
+    def restore_buffers(self, saved: Snapshot) -> None:
+        _compat.copy_all(list(self.all_buffers().values()), saved.values())
+
+    def gradients(self) -> list[torch.Tensor | None]:
+        return [parameter.grad for parameter in self.parameters]
 
     def tensors(self) -> list[torch.Tensor]:
         return [*self.buffers(), *self.parameters]
@@ -265,15 +352,14 @@ class FlatModel:
     def gradient_types(self, is_scaled: bool) -> list[torch.dtype]:
         """Returns the type in which each parameter's gradient travels. Without its loss scale, float16 would lose small values."""
         narrow = (torch.bfloat16,) if is_scaled else (torch.bfloat16, torch.float16)
-        types = (getattr(parameter, "grad_dtype", parameter.dtype) for parameter in self.parameters)
-        return [dtype if dtype in narrow else torch.float32 for dtype in types]
+        return [dtype if dtype in narrow else torch.float32 for dtype in map(_gradient_type, self.parameters)]
 
     def devices(self) -> list[torch.device]:
         """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""
-        return list(dict.fromkeys(parameter.device for parameter in self._one_per_device))
+        return list(dict.fromkeys(parameter.device for parameter in self.one_per_device))
 
     def accelerators(self) -> list[torch.device]:
-        return [parameter.device for parameter in self._one_per_device if not parameter.is_cpu]
+        return [parameter.device for parameter in self.one_per_device if not parameter.is_cpu]
 
     def inexact_tensors(self) -> dict[str, torch.Tensor]:
         """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
@@ -300,15 +386,14 @@ class FlatModel:
 
     def set_aside(self) -> Callable[[], None]:
         """Takes the gradients away. Returns a function that brings them back, and the present values of the buffers."""
-        gradients = [parameter.grad for parameter in self.parameters]
-        buffers = {name: buffer.clone() for name, buffer in self.all_buffers().items()}
+        gradients, buffers = self.gradients(), self.save_buffers()
         for parameter in self.parameters:
             parameter.grad = None
 
         def bring_back() -> None:
             for parameter, gradient in zip(self.parameters, gradients):
                 parameter.grad = gradient
-            _compat.copy_all(list(self.all_buffers().values()), list(buffers.values()))
+            self.restore_buffers(buffers)
 
         return bring_back
 
@@ -325,6 +410,9 @@ class FlatModel:
     def await_devices(self) -> None:
         for device in self.accelerators():
             transfers.Mark(device).wait()
+
+    def knows_all(self, parameters: Sequence[torch.Tensor]) -> bool:
+        return self._ids.issuperset(map(id, parameters)) or all(map(self.knows, parameters))
 
     def knows(self, parameter: torch.Tensor) -> bool:
         return parameter in self._aliases or (self.has_grown() and parameter in self.added)

@@ -9,7 +9,7 @@ import torch
 from paceline._base import advice, transfers
 from paceline._base.backend import Exchange, Tally
 from paceline._state.savepoint import Savepoint
-from paceline._state.tensors import FlatModel
+from paceline._state.tensors import FlatModel, chunks_of
 from paceline._step.cursor import Window
 from paceline.errors import InvalidArgument
 
@@ -22,7 +22,7 @@ class CodedExchange:
     def __init__(self, run: Exchange, model: FlatModel, savepoint: Savepoint) -> None:
         self.vector, self.vote, self.count_overhead = run.vector, run.vote, run.count_overhead
         self._run, self._model, self._savepoint = run, model, savepoint
-        self._buffers = [transfers.Download(savepoint.buffers[name]) for name in model.names[: model.buffer_count]]
+        self._buffers = [(chunk.span, transfers.Download(chunk.pack())) for chunk in chunks_of(model.buffers(), model.offsets)]
         self._sent = 0  # Partitions sent.
 
     def begin_window(self, window: Window) -> None:
@@ -88,5 +88,5 @@ class CodedExchange:
     def _buffer_views(self) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         model = self._model
         flat = self.vector[len(model.names) + 1 :]
-        for index, before in enumerate(self._buffers):
-            yield flat[model.offsets[index] : model.offsets[index + 1]], before.result().reshape(-1).to(flat)
+        for span, before in self._buffers:
+            yield flat[span], before.result().to(flat)

@@ -9,11 +9,12 @@ from __future__ import annotations
 import array
 import contextlib
 import functools
+import itertools
 import math
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, SupportsFloat
+from typing import Any, NamedTuple, SupportsFloat
 
 import torch
 
@@ -21,7 +22,7 @@ from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
 from paceline._base.clock import clock
-from paceline._state.norms import Norm, sample_rows
+from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel, FlatView
 from paceline._step.low_rank import SketchedView
 from paceline._step.memory import Accumulator
@@ -31,12 +32,17 @@ from paceline._step.step_loss import StepLoss, Term
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of valid gradients overflow.
 
 
-def _norm(tensors: Sequence[torch.Tensor], scale: SupportsFloat = 1.0) -> float:
-    """Returns the Euclidean norm of all numbers, divided by `scale`. It waits once for each device other than the CPU."""
-    norm = float(Norm(tensors))
-    if math.isinf(norm) and float(scale) > _HUGE_SCALE:
-        return math.hypot(*(float(Norm([tensor / float(scale)])) for tensor in tensors))
-    return norm / float(scale) if float(scale) else math.inf
+def _norm(tensors: Sequence[torch.Tensor]) -> float:
+    """Returns the Euclidean norm of all numbers. It waits once for each device other than the CPU."""
+    return float(Norm(tensors))
+
+
+class _Sent(NamedTuple):
+    """The script's tensors in an open exchange."""
+
+    gradients: list[torch.Tensor | None]
+    buffers: list[torch.Tensor]
+    buffer_values: torch.Tensor | None  # Copy of the buffers' part of the vector, if the model has buffers.
 
 
 class _Route:
@@ -56,7 +62,7 @@ class _Route:
         if not self.flat or bucket == self._model.buckets[-1]:  # A gradient begins with its last bucket.
             self.exchange, self.flat = (self._collective() if self._collective else None) or (self.own, self._own_flat)
         model, flat, exchange = self._model, self.flat, self.exchange
-        gradients = [model.parameters[index - model.buffer_count].grad for index in bucket]
+        gradients = [own.grad for own in model.parameters[bucket.start - model.buffer_count : bucket.stop - model.buffer_count]]
         is_collective = exchange is not self.own
 
         def job() -> None:
@@ -116,9 +122,11 @@ class GradientAverager:
         self._compared: list[Norm] = []  # Norms that the run gets at the end of the window.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
+        self._quiet = range(0)  # Tensors whose gradients cannot start any work now. Their hooks return at once.
         self._unsent = len(model.buckets)
         self._overlaps = len(model.buckets) > 1
         self._needs_resend = False
+        self._sampler = GradientSampler(model.parameters)
         self._sparse = model.sparse_weights()
         self.accumulator: Accumulator | None = None
         self._weight: SupportsFloat = 1.0
@@ -186,6 +194,7 @@ class GradientAverager:
         self._screen, self._screened = screen, None
         self._assignment, self._compared = assignment, []
         self._complete.clear()  # An exception may have ended the last backward pass.
+        self._quiet = range(0)
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
@@ -207,7 +216,8 @@ class GradientAverager:
             norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
-        if self._complete and not (self._overlaps and self._route) and not self.on_gradient:
+        if index in self._quiet:
+            self._complete.add(index)
             return
         with self._lock:
             if not self._complete:
@@ -215,8 +225,10 @@ class GradientAverager:
             self._complete.add(index)
             if self.on_gradient and not (self.deferred or self.accumulator):
                 self.on_gradient(index)
-            if self._overlaps and self._route and self._route.overlaps and not (self.deferred or self.is_void or self.accumulator):
+            elif self._overlaps and self._route and self._route.overlaps and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
+            else:
+                self._quiet = range(len(self._model.names))
 
     def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
@@ -224,10 +236,14 @@ class GradientAverager:
         self._needs_resend |= index >= buckets[self._unsent - 1].stop
         while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
             self._load_bucket(sends=True)
+        # The next bucket waits at least for its first missing gradient, which usually comes last.
+        bucket = buckets[self._unsent - 1]
+        self._quiet = range(next(itertools.filterfalse(self._complete.__contains__, bucket), bucket.stop) + 1, bucket.stop)
 
     @clock.overhead
     def _on_backward_end(self) -> None:
         self._complete.clear()
+        self._quiet = range(0)
         self.backward_passes += 1
         self._has_had_backward = True
         self.loss.end_pass(self.factor, self.weight if self.accumulator else 1.0)
@@ -263,35 +279,36 @@ class GradientAverager:
             with torch.set_grad_enabled(False):
                 self._receive(self._send())
 
-    def _send(self) -> torch.Tensor | None:
-        """Completes this worker's vector. Returns a copy of the buffers in it, if it has any."""
-        model, buffers = self._model, self._model.buffers()
+    def _send(self) -> _Sent:
+        """Completes this worker's vector."""
+        model, buffers, gradients = self._model, self._model.buffers(), self._model.gradients()
         while self._unsent:
             self._load_bucket(sends=False)
         assert self._route and self._route.flat
         exchange, flat = self._route.exchange, self._route.flat
         self._unsent = len(model.buckets)
         if buffers:
-            model.copier.start(functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.parameters])
+            model.copier.start(functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.one_per_device])
         exchange.count_overhead(model.copier.wait())
         own_buffers = flat.span(range(model.buffer_count)).clone() if buffers else None
-        flags = [True] * model.buffer_count + [parameter.grad is not None for parameter in model.parameters]
+        flags = [1.0] * model.buffer_count + [0.0 if gradient is None else 1.0 for gradient in gradients]
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
         exchange.vote(vote._replace(needs_resend=self._needs_resend, certainty=self.ballot.certainty, seeds=self.ballot.seeds))
         exchange.ready(0, float(self._sent_weight))
-        return own_buffers
+        return _Sent(gradients, buffers, own_buffers)
 
     @clock.overhead
     def _load_bucket(self, sends: bool) -> None:
         assert self._route
         if self._unsent == len(self._model.buckets):
             self._scale = self._fetch_scale()  # A worker that has just joined may have another scale.
+        self._quiet = range(0)
         self._unsent -= 1
         self._route.load(self._model.buckets[self._unsent], self._sent_weight, self._scale, sends)
 
-    def _receive(self, own_buffers: torch.Tensor | None, is_resent: bool = False) -> None:
+    def _receive(self, sent: _Sent, is_resent: bool = False) -> None:
         """Waits for the mean, and puts it into the gradients and buffers."""
         assert self._route and self._route.flat
         model, exchange, flat = self._model, self._route.exchange, self._route.flat
@@ -324,8 +341,11 @@ class GradientAverager:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
-        targets = [self._target(flat, index, flags[index] > 0) for index in trained]
-        buffers = [] if own_buffers is None else self._buffer_targets(flat, own_buffers)
+        targets = [
+            gradient if flag > 0 and gradient is not None and not gradient.is_sparse else self._new_target(flat, index, flag > 0)
+            for index, flag, gradient in zip(trained, flags[model.buffer_count :], sent.gradients)
+        ]
+        buffers = [] if sent.buffer_values is None else self._buffer_targets(flat, sent.buffers, sent.buffer_values)
 
         def store() -> None:
             flat.store(range(len(buffers)), buffers)
@@ -363,8 +383,8 @@ class GradientAverager:
         exchange.vector.copy_(kept)
         return True
 
-    def _target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
-        """Returns the dense gradient that gets the mean. It sets other gradients by itself."""
+    def _new_target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
+        """Replaces a gradient that cannot take the mean. Returns the new one if it is dense, and still needs the mean."""
         parameter = self._model.parameters[index - self._model.buffer_count]
         gradient = parameter.grad
         if not has_mean:
@@ -372,18 +392,16 @@ class GradientAverager:
         elif parameter in self._sparse if gradient is None else gradient.is_sparse:
             parameter.grad = (flat.values(index).to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
         else:
-            if gradient is None:
-                gradient = parameter.grad = torch.empty_like(parameter)
-            return gradient
+            parameter.grad = torch.empty_like(parameter)
+            return parameter.grad
         return None
 
-    def _buffer_targets(self, flat: FlatView, own: torch.Tensor) -> list[torch.Tensor | None]:
+    def _buffer_targets(self, flat: FlatView, buffers: list[torch.Tensor], own: torch.Tensor) -> list[torch.Tensor | None]:
         """Returns the buffers that get the mean. Where the mean differs only by rounding, a buffer keeps its own value.
 
         Even a mean of equal numbers has a rounding error, which must not change a constant such as a mask.
         """
-        bucket, buffers = range(self._model.buffer_count), self._model.buffers()
-        mean, offsets = flat.span(bucket), self._model.offsets
+        mean, offsets = flat.span(range(len(buffers))), self._model.offsets
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
         torch.where(is_same, own, mean, out=mean)
         spans = zip(buffers, offsets, offsets[1:])
@@ -395,21 +413,24 @@ class GradientAverager:
         """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
         if self._screen is None or self.is_void:
             return
-        gradients = self._gradients()
+        by_parameter = self._model.gradients()
+        gradients = [gradient for gradient in by_parameter if gradient is not None]
         writes = _compat.count_writes(gradients) + sum(map(id, gradients))
         if not gradients or (writes == self._screened and not is_scaled):
             return
         self._screened = writes
         # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local damage.
-        if (assignment := self._assignment) and (assignment.is_compared or assignment.mode in ("local", "pushed")):
-            measured = sample_rows(gradients, assignment.step)
-        else:
-            measured = gradients
+        assignment = self._assignment
+        step = assignment.step if assignment and (assignment.is_compared or assignment.mode in ("local", "pushed")) else None
+        sample = self._sampler.sample(by_parameter, step)
         if assignment and assignment.is_compared:
-            self._compared.append(Norm(measured))
+            self._compared.append(Norm(sample))
             return
-        scale = self._fetch_scale() if is_scaled else 1.0
-        if self._screen(_norm(measured, scale)):
+        fetched_scale = self._fetch_scale() if is_scaled else 1.0
+        norm, scale = _norm(sample), float(fetched_scale)
+        if math.isinf(norm) and scale > _HUGE_SCALE:
+            norm = scale * math.hypot(*(_norm([sample_rows(gradient, step) / scale]) for gradient in gradients))
+        if self._screen(norm / scale if scale else math.inf):
             return
         self.is_void = True
         for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.

@@ -61,7 +61,8 @@ class UnknownParameterWatch(Watcher):
     def _on_step(self, optimizer: Optimizer, *_: object) -> None:
         if torch.compiler.is_compiling() or self._thread is not threading.current_thread():
             return
-        unknown = (tensor for group in optimizer.param_groups for tensor in group["params"] if not self._model.knows(tensor))
+        groups = (group for group in optimizer.param_groups if not self._model.knows_all(group["params"]))
+        unknown = (tensor for group in groups for tensor in group["params"] if not self._model.knows(tensor))
         if any(isinstance(tensor, torch.nn.Parameter) and tensor.grad is not None for tensor in unknown):
             self._report_unknown()
 
