@@ -168,7 +168,8 @@ struct Route {
 };
 
 // The coordinator invites a worker to a process group of torch.distributed, and again when it knows
-// the store's address. Rank 0 answers with that address. An answer without a port ends the group.
+// the store's address. Rank 0 answers with that address. Each member reports when the group has
+// formed. Any other answer ends the group, and so does an invitation with the id 0.
 struct Group {
   std::uint64_t id = 0;
   std::uint32_t rank = 0;
@@ -178,6 +179,7 @@ struct Group {
   std::vector<std::string> hosts = {};  // IP addresses of the store, the most likely one first.
   std::uint32_t port = 0;
   std::string problem = {};
+  bool has_formed = false;  // The member has passed a test all-reduce.
   bool operator==(const Group&) const = default;
 };
 

@@ -213,6 +213,9 @@ inline std::string_view validate(const Finding& finding) {
   return require(finding.kind.size() <= 64 && finding.text.size() <= 2000,
                  "a text that is too long");
 }
+inline std::string_view validate(const Audit::Task& task) {
+  return require(task.swaps < 4 && task.dither <= 0.01, "a control out of range");
+}
 inline std::string_view validate(const Sketch::Entry& entry) {
   return require(entry.gradient.size() + entry.buffers.size() <= 1024,
                  "a sketch that is too large");

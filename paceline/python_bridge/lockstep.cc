@@ -678,7 +678,8 @@ void paceline_lockstep_gathered() {
 const char* paceline_lockstep_group() {
   thread_local std::string text;
   shared->use([](Worker& worker) {
-    const auto& [id, rank, size, backend, is_local, hosts, port, problem] = worker.script().group;
+    const auto& [id, rank, size, backend, is_local, hosts, port, problem, has_formed] =
+        worker.script().group;
     text =
         nlohmann::json{id, rank, size, backend, is_local, hosts, port, shared->may_spread()}.dump(
             -1, ' ', true, nlohmann::json::error_handler_t::replace);
@@ -696,9 +697,9 @@ void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const 
   });
 }
 
-void paceline_lockstep_group_formed(std::uint64_t id, std::uint32_t size) {
+void paceline_lockstep_group_formed(std::uint64_t id) {
   shared->use([&](Worker& worker) {
-    const paceline::protocol::Group news{.id = id, .size = size};
+    const paceline::protocol::Group news{.id = id, .has_formed = true};
     if (worker.link().is_up()) worker.link().out().send(paceline::kCoordinator, news);
   });
 }

@@ -89,7 +89,7 @@ void paceline_lockstep_gathered();
 // Any thread may call these three. The first returns the last protocol::Group as JSON.
 const char* paceline_lockstep_group();
 void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const char* problem);
-void paceline_lockstep_group_formed(std::uint64_t id, std::uint32_t size);
+void paceline_lockstep_group_formed(std::uint64_t id);
 
 // The worker is to leave the run after the step that it is in. Any thread may call this.
 void paceline_lockstep_drain();

@@ -92,7 +92,7 @@ _SIGNATURES: Signatures = {
     "gathered": (None, []),
     "group": (c_char_p, []),
     "answer_group": (None, [c_uint64, c_int, c_char_p]),
-    "group_formed": (None, [c_uint64, ctypes.c_uint32]),
+    "group_formed": (None, [c_uint64]),
     "drain": (None, []),
     "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
     "leave": (None, []),
@@ -327,7 +327,7 @@ class LockstepBackend:
 
         if number and (first := invitation()).id == number:
             device = torch.device("cpu") if first.backend == "Gloo" else self._replica.model.devices()[0]
-            on_formed = functools.partial(self._library.paceline_lockstep_group_formed, number, first.size)
+            on_formed = functools.partial(self._library.paceline_lockstep_group_formed, number)
             self._group_id, self._group = number, Group(first, device, invitation, answer, on_formed)
 
     def _use_group(self, number: int) -> None:

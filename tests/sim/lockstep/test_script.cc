@@ -359,7 +359,7 @@ bool TestScript::end_pass() {
 void TestScript::follow_invitation() {
   const protocol::Group& group = worker_.script().group;
   if (std::exchange(group_, group.id) == group.id || group.id == 0) return;
-  listener_.join(group, [this, news = protocol::Group{.id = group.id, .size = group.size}] {
+  listener_.join(group, [this, news = protocol::Group{.id = group.id, .has_formed = true}] {
     if (worker_.link().is_up()) worker_.link().out().send(kCoordinator, news);
   });
 }

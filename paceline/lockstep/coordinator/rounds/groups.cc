@@ -73,7 +73,7 @@ void Groups::begins_round(WorkerId worker, std::uint64_t round) {
 void Groups::take(WorkerId worker, const protocol::Group& news) {
   if (group_.id == 0 || news.id != group_.id || std::ranges::count(members_, worker) == 0) return;
   if (!news.problem.empty()) return fail(cat("worker ", worker, " says: ", news.problem));
-  if (news.size == group_.size) return note_ready(worker);
+  if (news.has_formed) return note_ready(worker);
   if (news.port == 0) return end(group_.id);
   if (worker != members_.front() || group_.port != 0) return;
   group_.hosts = news.hosts;

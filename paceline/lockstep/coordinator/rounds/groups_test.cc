@@ -74,7 +74,7 @@ TEST_F(GroupsTest, ThePriceCountsFromTheLastArrivalAndDelaysASmallerGroup) {
   }
   for (const WorkerId worker : all) {
     EXPECT_TRUE(groups.is_forming());
-    groups.take(worker, {.id = 7, .size = 3});
+    groups.take(worker, {.id = 7, .has_formed = true});
   }
   EXPECT_EQ(groups.backends().forming_seconds, 4);
   EXPECT_EQ(groups.form({kMain, kSecond}, 8), 0U);
