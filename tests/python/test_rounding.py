@@ -37,6 +37,7 @@ def test_dither_repeats_itself_and_stays_within_its_roundoff():
     images, kernel = torch.rand(4, 8, 16, 16).to(memory_format=torch.channels_last), torch.rand(8, 8, 1, 1)
     with rounding.Dither(0.01, lambda: False):
         first, second = torch.conv2d(images, kernel), torch.conv2d(images, kernel)
+        assert (torch.ones(1, 4, 1) @ torch.ones(1, 1, 4) == 1).all(), "the angles of a rotary embedding have no sum"
     assert torch.equal(first, second) and 0.009 < (first / torch.conv2d(images, kernel) - 1).abs().max() < 0.0101
 
 

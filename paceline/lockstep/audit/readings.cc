@@ -211,8 +211,9 @@ Controls read_controls(std::span<const Reading> controls, const Comparer& usual)
     has_same_weights &=
         std::ranges::equal(other.sketch->entries, first.entries, {}, kWeight, kWeight);
   }
-  // With equal weights the backward passes have one scale, so they round alike too.
-  const Deviation swaps = deviation(swapped, usual.tolerance / (has_same_weights ? 2 : 1));
+  // The limit is relative to three gradients together. With equal weights the backward passes have
+  // one scale, so they round alike too, and the tolerance of one gradient is enough.
+  const Deviation swaps = deviation(swapped, usual.tolerance / (has_same_weights ? 3 : 1));
   if (!(swaps.total.reference > 0)) return {Incomparable, dither};
   return {swaps.is_explained ? AddUp : has_same_shapes ? Differ : Incomparable, dither};
 }

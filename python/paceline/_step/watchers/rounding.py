@@ -55,6 +55,10 @@ class Dither(_compat.OperatorMode):
 
     def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
         result = run()
+        if (
+            "mat2" in arguments and arguments["mat2"].shape[-2] == 1
+        ):  # An outer product has no sum. It may give a rotary embedding's angles.
+            return result
         output = result[0] if isinstance(result, tuple) else result
         if type(output) is torch.Tensor and output.layout == torch.strided and output.is_floating_point() and not self._is_paused():
             values = output.as_strided([output.numel()], [1])  # A new tensor has no gaps, whatever its memory format.
