@@ -123,15 +123,17 @@ struct Sides {
 };
 
 // A very light fine-tuning looks like rounding, so the user hears what the run has accepted.
-void note_rounding(Outbox& out, std::span<const Fact> own, std::span<const Fact> first,
-                   const Sides& sides) {
+void note_rounding(RunStats& stats, Outbox& out, std::span<const Fact> own,
+                   std::span<const Fact> first, const Sides& sides) {
   constexpr double kSketchError = 1e-5;  // Two devices add up a sketch in different orders.
   for (const auto& [mine, theirs] : pair_facts(own, first)) {
     if (!is_frozen_tensor(mine) || !agree(mine, theirs) || are_close(mine, theirs, kSketchError))
       continue;
-    return out.log(Level::Warning,
-                   cat(shown(mine.name), " is not quite the same ", sides.own, " as ", sides.first,
-                       ". Rounding can explain that, so the run goes on"));
+    const std::string text =
+        cat(shown(mine.name), " is not quite the same ", sides.own, " as ", sides.first);
+    add_reason(stats.split ? stats.split->differences : stats.pushes.differences,
+               {"rounding", text});
+    return out.log(Level::Warning, cat(text, ". Rounding can explain that, so the run goes on"));
   }
 }
 
@@ -280,7 +282,7 @@ void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& 
                    "machines alike, or add ", found.option));
   }
   std::erase_if(all, [](const Mismatch& one) { return !is_frozen_tensor(one.own); });
-  if (all.empty()) return note_rounding(out, own.facts, first.facts, sides_of(own));
+  if (all.empty()) return note_rounding(stats, out, own.facts, first.facts, sides_of(own));
   // The user may have meant --accept-difference for a resume, and forgotten this machine.
   alert_once(stats, out, worker,
              cat(describe(all, sides_of(own), kNamedReasons).text,
@@ -322,7 +324,7 @@ void note_edits(RunStats& stats, Outbox& out, const Checkpoint& checkpoint, cons
   std::map<std::string, std::vector<Mismatch>> by_topic;
   for (const Mismatch& one : mismatches(facts_of(own, untrained), checkpoint.facts))
     by_topic[one.own.topic].push_back(one);
-  if (!by_topic.contains("model")) note_rounding(out, own.facts, checkpoint.facts, {});
+  if (!by_topic.contains("model")) note_rounding(stats, out, own.facts, checkpoint.facts, {});
   for (const auto& [topic, found] : by_topic) {
     const std::string text = describe(found, {}, kNamedReasons).text;
     const Difference edit{std::ranges::any_of(found, changes_training) ? kEdit : kUncheckedEdit,

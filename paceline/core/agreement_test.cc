@@ -120,7 +120,8 @@ TEST(Agreement, FrozenWeightsMayDifferByRoundingAndARealDifferenceNamesItsTensor
   note_profile(stats, out, {1}, with_frozen(1.005), first.profile);
   note_edits(stats, out, checkpoint, with_frozen(1.005), "def");
   EXPECT_THAT(lines, SizeIs(2));
-  EXPECT_TRUE(stats.alerts.empty() && stats.edits.empty()) << "rounding keeps the verdict";
+  EXPECT_TRUE(stats.alerts.empty() && stats.edits.empty());
+  EXPECT_THAT(stats.pushes.differences, SizeIs(1)) << "the verdict is only similar";
   note_profile(stats, out, {1}, accepted, first.profile);
   EXPECT_THAT(stats.alerts, SizeIs(1));
 }
