@@ -78,6 +78,14 @@ TEST(AgentTest, AMainWorkerWhoseDeviceKeepsFailingStaysOutAndTheRunGoesOn) {
   EXPECT_FALSE(rig.map(0).stopping);
 }
 
+TEST(AgentTest, DeviceErrorsInTheSameValidationAreTheScriptsFault) {
+  Rig rig = training(2);
+  for (const std::uint32_t rank : {0U, 2U}) fail_device(rig, rank, {});
+  ASSERT_FALSE(rig.map(0).stopping);
+  for (const std::uint32_t rank : {0U, 2U}) fail_device(rig, rank, {.step = 20});
+  EXPECT_TRUE(rig.map(0).stopping);
+}
+
 TEST(AgentTest, OnlyDeviceErrorsOnTheSameSamplesAreTheScriptsFault) {
   Rig rig = training(2);
   for (const std::uint32_t rank : {2U, 3U}) fail_device(rig, rank, {.step = 20, .end = 8});

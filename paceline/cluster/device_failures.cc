@@ -7,9 +7,12 @@
 namespace paceline::core::agent {
 namespace {
 
+// Between two steps, all scripts run the same code on the same data, such as a validation. Before
+// the first step, two cards may just have the same broken driver.
 bool share_samples(const DeviceFailed& one, const DeviceFailed& other) {
-  return one.training == other.training && one.step == other.step &&
-         std::max(one.begin, other.begin) < std::min(one.end, other.end);
+  if (one.training != other.training || one.step != other.step) return false;
+  if (one.begin == one.end && other.begin == other.end) return one.step > 0;
+  return std::max(one.begin, other.begin) < std::min(one.end, other.end);
 }
 
 // Returns another worker whose device has failed on samples of `worker`, or null.

@@ -16,13 +16,16 @@ from paceline._base import environment, process
 # PyTorch before 2.8 has no AcceleratorError, and the libraries raise a plain RuntimeError in all versions.
 _OF_DEVICE = re.compile(r"\b(CUDA( driver| runtime| unknown)?|HIP|ECC|cuDNN|cuFFT|cusolver) error|Triton Error \[", re.IGNORECASE)
 # A bare "device-side assert" would match PyTorch's advice below each CUDA error.
-_OF_SCRIPT = re.compile("device-side assert triggered|out of memory|_ALLOC(ATION)?_FAILED")
+_OF_SCRIPT = re.compile(
+    "device-side assert triggered|out of memory|_ALLOC(ATION)?_FAILED"
+    "|invalid device ordinal|invalid configuration argument|_NOT_SUPPORTED|_BAD_PARAM|_INVALID_VALUE"
+)
 
 
 def find(error: BaseException | None) -> str:
     """Returns the first line of the device's error that has led to this exception, or an empty text.
 
-    A device-side assert and a lack of memory are no errors of the device, and neither is what follows from them.
+    A device-side assert, a refused argument and a lack of memory are no errors of the device, and neither is what follows from them.
     """
     found = ""
     for _ in range(16):  # Causes can form a circle.

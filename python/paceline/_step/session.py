@@ -447,7 +447,7 @@ class Session:
 
     def finish(self, error: BaseException | None = None) -> None:
         """Leaves the run. The process calls this at exit, with the exception of a script that has failed."""
-        findings.exit_if_device_failed(self.setup, self.step or self._left, error)
+        findings.exit_if_device_failed(self.setup, self.step or self._left, self.cursor.progress.step, error)
         if not self.has_joined:
             return self._membership.leave(has_failed=error is not None)
         saving.show(saving.AFTER_LOOP, saving.AFTER_LOOP)

@@ -123,9 +123,9 @@ def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
         logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
 
 
-def exit_if_device_failed(setup: Setup, step: Step | None, error: BaseException | None) -> None:
+def exit_if_device_failed(setup: Setup, step: Step | None, steps_done: int, error: BaseException | None) -> None:
     parts = step.window.parts if step else []
-    device_errors.exit_after(error, setup.settings.to_agent, setup.phase.training, parts[0] if parts else Part(0, 0, 0))
+    device_errors.exit_after(error, setup.settings.to_agent, setup.phase.training, parts[0] if parts else Part(steps_done, 0, 0))
 
 
 def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
