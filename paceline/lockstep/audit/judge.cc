@@ -43,57 +43,92 @@ protocol::Finding rounding_finding(const Comparison& found) {
 
 std::optional<AuditDecision> AuditJudge::judge(const AuditAttempt& attempt, std::uint64_t step,
                                                bool may_overflow) {
-  using enum Comparison::Result;
+  using enum AuditDecision::Next;
   const std::vector<std::vector<Reading>> sets = attempt.complete();
   if (sets.empty()) return std::nullopt;
+  const Comparison found = worst_of(sets, may_overflow);
+  const Case present = case_of(found, attempt, step);
+  note_errors(present, found, attempt);
+  const auto go_on = [&](AuditDecision::Next next) {
+    return AuditDecision{.next = next, .doubt = kUnconfirmed + steps_in_doubt()};
+  };
+  switch (present) {
+    case Case::Blind:
+      return judge_blind(attempt.team());
+    case Case::FreeDraws:
+      return give_up("the script draws random numbers for each sample outside PyTorch");
+    case Case::Passed:
+      return pass(found, attempt);
+    case Case::NeedsControls:
+      return go_on(Control);
+    case Case::NeedsRepeats:
+      return go_on(Extend);
+    case Case::NeedsRealParts:
+      suspicion_ = found;
+      return go_on(Enlarge);
+    case Case::NeedsSecondBatch:
+      ++failures_;
+      return go_on(Retry);
+    case Case::Failed:
+      break;
+  }
+  return fail(found, attempt.team());
+}
+
+Comparison AuditJudge::worst_of(const std::vector<std::vector<Reading>>& sets, bool may_overflow) {
+  using enum Comparison::Result;
   Comparison found{Mean};
   for (const std::vector<Reading>& readings : sets) {
     const Comparison own = compare(readings, largest_norm_, may_overflow);
     if (std::pair(own.result, own.evidence) >= std::pair(found.result, found.evidence)) found = own;
     has_seen_count_ |= own.has_schedule;
   }
-  if (attempt.roundoff() > 0) rounding_ = std::max(rounding_, Rounding::Slight);
-  if (attempt.has_controls()) uncontrolled_error_ = 0;
-  const double earlier_error = std::exchange(unrepeated_error_, 0);
-  if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, earlier_error);
-  if (found.result == Blind) {
-    const std::string why = "the gradients of its batches were missing, zero or not finite";
-    AuditDecision decision = attempt.team().is_background ? give_up(why) : retry(why);
-    decision.doubt = kNoAudit + why;
-    return decision;
-  }
-  if (found.result == FreeDraws)
-    return give_up("the script draws random numbers for each sample outside PyTorch");
   // The loss is a sum, but the run has already averaged the parts of earlier steps. Those steps
   // were wrong, so the audit fails.
-  if (found.result == Sum && stats_.audits.shared) found = {PartsDiffer, 1};
+  if (found.result == Sum && stats_.audits.shared) return {PartsDiffer, 1};
+  return found;
+}
+
+AuditJudge::Case AuditJudge::case_of(const Comparison& found, const AuditAttempt& attempt,
+                                     std::uint64_t step) const {
+  using enum Comparison::Result;
   const double known_error = attempt.is_large() ? kSmallError : 2 * harmless_error_;
   const bool is_known = stats_.rule.audit_result == protocol::AuditResult::Close &&
                         found.result == PartsDiffer && found.error <= known_error;
-  if (found.result == Mean || found.result == Sum || is_known) return pass(found, attempt);
-  if (attempt.roundoff() > 0 && !attempt.has_controls() && std::isfinite(found.error)) {
-    uncontrolled_error_ = found.error;
-    return AuditDecision{.next = AuditDecision::Next::Control,
-                         .doubt = kUnconfirmed + steps_in_doubt()};
-  }
-  if (!attempt.is_extended() && (!suspicion_ || suspicion_->has_schedule)) {
-    unrepeated_error_ = found.error;
-    return AuditDecision{.next = AuditDecision::Next::Extend,
-                         .doubt = kUnconfirmed + steps_in_doubt()};
-  }
-  if (found.result != Moves) seen_error_ = std::max(seen_error_, found.error);
-  if (found.result == PartsDiffer && !attempt.is_large()) {
-    suspicion_ = found;
-    return AuditDecision{.next = AuditDecision::Next::Enlarge,
-                         .doubt = kUnconfirmed + steps_in_doubt()};
-  }
+  const bool may_be_rounding = attempt.roundoff() > 0 && std::isfinite(found.error);
+  const bool may_be_schedule = !suspicion_ || suspicion_->has_schedule;
   // A script may initialise itself from its first batch, or switch a term on during an attempt.
   const bool is_clear = found.result != Moves && found.error >= kClearError &&
                         (suspicion_ || step > script_.phase.step);
-  if (++failures_ > 1 || is_clear || attempt.team().is_background)
-    return fail(found, attempt.team());
-  return AuditDecision{.next = AuditDecision::Next::Retry,
-                       .doubt = kUnconfirmed + steps_in_doubt()};
+  const bool may_retry = failures_ == 0 && !attempt.team().is_background;
+
+  if (found.result == Blind) return Case::Blind;
+  if (found.result == FreeDraws) return Case::FreeDraws;
+  if (found.result == Mean || found.result == Sum || is_known) return Case::Passed;
+  if (may_be_rounding && !attempt.has_controls()) return Case::NeedsControls;
+  if (may_be_schedule && !attempt.is_extended()) return Case::NeedsRepeats;
+  if (found.result == PartsDiffer && !attempt.is_large()) return Case::NeedsRealParts;
+  if (!is_clear && may_retry) return Case::NeedsSecondBatch;
+  return Case::Failed;
+}
+
+// Only readings of the same samples can explain an error. If a late worker cuts the attempt short,
+// the error therefore stays, and pass() brings it into the verdict.
+void AuditJudge::note_errors(Case present, const Comparison& found, const AuditAttempt& attempt) {
+  if (attempt.roundoff() > 0) rounding_ = std::max(rounding_, Rounding::Slight);
+  if (attempt.has_controls()) uncontrolled_error_ = 0;
+  if (present == Case::NeedsControls) uncontrolled_error_ = found.error;
+  if (!attempt.is_extended()) seen_error_ = std::max(seen_error_, unrepeated_error_);
+  unrepeated_error_ = present == Case::NeedsRepeats ? found.error : 0;
+  if (present > Case::NeedsRepeats && found.result != Comparison::Result::Moves)
+    seen_error_ = std::max(seen_error_, found.error);
+}
+
+AuditDecision AuditJudge::judge_blind(const AuditTeam& team) {
+  const std::string why = "the gradients of its batches were missing, zero or not finite";
+  AuditDecision decision = team.is_background ? give_up(why) : retry(why);
+  decision.doubt = kNoAudit + why;
+  return decision;
 }
 
 AuditDecision AuditJudge::judge_stray_update() {

@@ -60,6 +60,22 @@ class AuditJudge {
   AuditDecision give_up(const std::string& why);
 
  private:
+  // What the complete readings of an attempt mean. The first case that fits holds.
+  enum class Case : std::uint8_t {
+    Blind,             // There is no gradient to compare.
+    FreeDraws,         // The readings have had different random numbers.
+    Passed,            // The parts add up, or have a small error that the verdict names already.
+    NeedsControls,     // Rounding may explain the difference.
+    NeedsRepeats,      // A schedule in the loss may explain it.
+    NeedsRealParts,    // Small parts exaggerate it.
+    NeedsSecondBatch,  // It is small or doubtful, and only one batch has shown it.
+    Failed,
+  };
+
+  Comparison worst_of(const std::vector<std::vector<Reading>>& sets, bool may_overflow);
+  Case case_of(const Comparison& found, const AuditAttempt& attempt, std::uint64_t step) const;
+  void note_errors(Case present, const Comparison& found, const AuditAttempt& attempt);
+  AuditDecision judge_blind(const AuditTeam& team);
   AuditDecision end(AuditDecision decision);
   AuditDecision pass(const Comparison& found, const AuditAttempt& attempt);
   AuditDecision fail(const Comparison& found, const AuditTeam& team);
