@@ -186,19 +186,15 @@ using core::Assessment;
 std::string audits_text(const core::RunStats& stats) {
   const core::AuditStats audits = stats.split ? stats.split->audits : core::AuditStats{};
   if (audits.passed + audits.failed == 0) return "";
-  if (audits.passed == 0 && !audits.shared) return " (an audit has kept the steps whole)";
-  std::string text = cat(" (", audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
+  if (audits.passed == 0 && !audits.shared) return "an audit has kept the steps whole";
+  std::string text = cat(audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
   if (audits.tolerance >= 0.01) text += cat(" within ", fixed(100 * audits.tolerance, 0), " %");
   if (audits.failed > 0) text += cat(", ", audits.failed, " failed");
   if (audits.failed == 0 && audits.shared) text += cat(", up to step ", audits.shared->begin);
-  return text + ")";
+  return text;
 }
 
-std::string verdict_text(const Assessment& found) {
-  using enum Assessment::Verdict;
-  if (found.verdict == Same) return "same result as on one machine";
-  if (found.verdict == Unchecked) return "unchecked, so perhaps not the result of one machine";
-  if (found.verdict == Different) return "different from the result of one machine";
+std::string causes_text(const Assessment& found) {
   std::vector<std::string> causes;
   for (const core::Difference& difference : found.differences) {
     std::ranges::replace(causes.emplace_back(difference.kind), '_', ' ');
@@ -206,7 +202,25 @@ std::string verdict_text(const Assessment& found) {
       causes.back() +=
           cat(" (", printable(difference.text.substr(0, difference.text.find(". "))), ")");
   }
-  return cat("similar to the result of one machine, except for ", join(causes, " and "));
+  return join(causes, " and ");
+}
+
+// The run cannot see all that a script does, so a good verdict claims only what the run has
+// checked.
+std::string verdict_text(const Assessment& found, const core::RunStats& stats) {
+  using enum Assessment::Verdict;
+  const std::string audits = audits_text(stats);
+  const std::string aside = audits.empty() ? "" : cat(" (", audits, ")");
+  if (found.verdict == Unchecked)
+    return "unchecked, so perhaps not the result of one machine" + aside;
+  if (found.verdict == Different) return "different from the result of one machine" + aside;
+
+  std::string line = found.verdict == Same ? "same" : "similar";
+  line += ", as far as checked: ";
+  if (samples_owed(stats) == 0U) line += "every step had all its samples, and ";
+  line += audits.empty() ? "no audit was needed" : audits;
+  if (found.verdict == Similar) line += "; it differs from one machine in " + causes_text(found);
+  return line;
 }
 
 // Returns a line such as "2 workers trained 1200 steps in 45.2 s (shares of the work: 60 %, 40 %)".
@@ -282,7 +296,7 @@ void add_line(std::vector<std::string>& lines, std::string label, const std::str
 void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
                        const core::RunStats& stats) {
   const std::size_t verdict = lines.size();
-  add_line(lines, "verdict:", verdict_text(found) + audits_text(stats));
+  add_line(lines, "verdict:", verdict_text(found, stats));
   const auto explain = [&](const char* label, const std::string& kind, const std::string& words) {
     if (kind == "local_steps" || kind == "whole_batches" || kind == "policy") {
       lines[verdict] += cat("; ", printable(words));

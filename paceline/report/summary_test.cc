@@ -242,7 +242,9 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   EXPECT_THAT(outcome_lines(script, stats, "m"),
               testing::ElementsAre("training: 1 of 2 workers trained 640 steps in 10.0 s",
                                    "alerts:   `paceline status` lists 1",
-                                   "verdict:  same result as on one machine", "model:    m"));
+                                   "verdict:  same, as far as checked: every step had all its "
+                                   "samples, and no audit was needed",
+                                   "model:    m"));
   stats.workers[1].applied.samples = 1;
 
   const Json summary = summary_json(script, stats, {.saved = {.model = "m"}});
@@ -299,6 +301,24 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   stats.workers[0].applied.samples = 300;
   EXPECT_EQ(outcome_lines(demo(), stats, "m", {{"batches_per_step", 2}}).front(),
             "training: 1 of 2 workers trained 4 steps in 0.0 s");
+}
+
+TEST(SummaryTest, TheVerdictSaysWhatTheRunHasChecked) {
+  core::RunStats stats;
+  stats.samples.applied = 8;
+  core::LockstepStats& split = stats.split.emplace();
+  const auto verdict = [&] { return outcome_lines(demo(), stats, "").back(); };
+  split.audits.passed = 3;
+  EXPECT_EQ(
+      verdict(),
+      "verdict:  same, as far as checked: every step had all its samples, and 3 audits passed");
+  split.audits.tolerance = 0.09;
+  split.differences = {{"rounding", "why"}, {"batch_norm", "why"}};
+  EXPECT_EQ(verdict(),
+            "verdict:  similar, as far as checked: every step had all its samples, and 3 audits "
+            "passed within 9 %; it differs from one machine in rounding and batch norm");
+  split.backlog = 1;
+  EXPECT_THAT(verdict(), testing::Not(testing::HasSubstr("all its samples")));
 }
 
 TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
