@@ -20,12 +20,6 @@ from paceline._base.process import logger
 from paceline._base.refusals import refuse_sharding
 
 
-@functools.cache
-def _announce(framework: str) -> None:
-    if paceline.is_main():
-        logger.warning("paceline: attached to %s (--no-attach switches that off)", framework)
-
-
 def to_torch(_: ModuleType) -> None:
     from paceline._adapters.unattached import UnattachedWatch
 
@@ -64,7 +58,6 @@ def to_trainer(module: ModuleType) -> None:
         usual(trainer, *args, **kwargs)
         trainer.accelerator.belongs_to_trainer = True
         paceline.prepare(trainer)
-        _announce(type(trainer).__name__)
 
     _patches.TRAINER.replace(module.TrainingArguments, "main_process_first", lambda *_, **__: saving.preparing_data())
     _patches.TRAINER.wrap(module.Trainer, "__init__", init)
@@ -75,7 +68,6 @@ def to_lightning(module: ModuleType) -> None:
         if _can_replace_strategy(options):
             options["strategy"] = strategy = paceline.lightning.Strategy()
             strategy.difference = _use_one_device(options)
-            _announce("Lightning")
         usual(trainer, *args, **options)
 
     _patches.LIGHTNING.wrap(module.Trainer, "__init__", init)
@@ -92,7 +84,6 @@ def to_fabric(module: ModuleType) -> None:
         def prepare(*objects: Any) -> None:
             paceline.prepare(*objects)
             advice.caller = "Fabric"
-            _announce("Fabric")
             if difference:
                 current().backend.report(Effect.DIFFERENCE, "devices", difference)
 
@@ -127,7 +118,6 @@ def to_accelerate(module: ModuleType) -> None:
         loader.set_epoch(loader.iteration)
         paceline.prepare(*objects, loader)
         advice.caller = "Accelerate"
-        _announce("Accelerate")
 
     def collect(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:
         result = usual(owner, *args, **kwargs)

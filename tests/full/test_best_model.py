@@ -153,7 +153,6 @@ def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
         options += ["--resume", "latest"]
     summary, errors = finish(start(tmp_path, loop, fault, *options), tmp_path)
     assert summary["steps"][0] < LAST_STEP / 2 if "sits out" in fault else (tmp_path / "fault").exists()
-    assert ("attached to" in errors) == (loop != "plain")
 
     if loop == "plain" and "sits out" not in fault:  # The loop has lost its variables, and replaces its file.
         (kept,) = (path for path in tmp_path.glob("best*") if torch.load(path).item() == pytest.approx(BEST_SLOPE))

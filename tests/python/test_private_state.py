@@ -76,12 +76,8 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
     assert {found for _, found in run.findings} == ({kind} if kind and (event != "nothing" or habits == "by_hand") else set())
 
 
-@pytest.mark.parametrize(
-    "steps, is_resumed, has_skipped",
-    [([0, 1, 2], False, False), ([0, 2], False, True), ([1, 2], False, True), ([1, 2], True, False), ([0, 2], True, True)],
-)
-def test_a_main_worker_that_skips_steps_says_what_the_verdict_leaves_out(monkeypatch, steps, is_resumed, has_skipped):
-    kinds, session = [], sparse_session(steps, is_resumed=is_resumed)
+def test_a_script_without_private_state_gets_no_warning_if_the_main_worker_skips_steps(monkeypatch):
+    kinds, session = [], sparse_session([0, 2])
     monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
     session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
     session.configure(depends_on_iteration_count=False)
@@ -89,7 +85,7 @@ def test_a_main_worker_that_skips_steps_says_what_the_verdict_leaves_out(monkeyp
     for batch in loader:
         model(batch).mean().backward()
         optimizer.step()
-    assert ("main_skips" in kinds) == has_skipped
+    assert kinds == []
 
 
 @pytest.mark.parametrize("saves", [False, True])

@@ -59,10 +59,6 @@ _MAX_START = 16384  # Bytes of a text in a message.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
-_OWN_COUNT = (
-    "this worker's loop does not run once for each step. If the script stops or saves by a count such as `step += 1`, it does so at "
-    "other steps than alone. Write `step = paceline.steps()`, and compare it with >=, because it skips the steps of other workers"
-)
 
 # Values of paceline/python_bridge/exchange.h.
 _Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER", start=0)
@@ -168,9 +164,6 @@ class PolicyBackend:
             self._is_restored = False
             return Pause(Reason.RESTORED, reached)
         if answer == _Answer.TRAIN:
-            is_uneven = self._trained_epoch is not None and part.step != progress.step - progress.run_start
-            if is_uneven and self._enrollment.auditing.may_count:
-                self._warn(_OWN_COUNT)
             if part.step >= progress.step - progress.run_start:  # A part without samples moves the schedulers too, and pushes no rate.
                 self._replica.skip_to(progress.run_start + part.step)
                 self._groups = self._servers.hyperparameters()

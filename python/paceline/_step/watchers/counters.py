@@ -25,14 +25,9 @@ from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 
 _NAMED_RANGES = 5
-_MAIN_SITS_OUT = "the main worker sits out steps, so the script cannot validate or save there. It still does so after each epoch"
 _LIMIT_OF_MICRO_BATCHES = (
     "the script has left its loop early. A limit of steps holds as alone. A limit of micro-batches needs --exact, "
     "because each worker counts only its own, as under DDP"
-)
-_MAIN_SKIPS = (
-    "the main worker has skipped steps. If the script averages its weights, the average needs paceline.register_average(ema). "
-    "Otherwise it lacks these steps, whatever the verdict says"
 )
 
 
@@ -353,7 +348,6 @@ class CounterWatch(Watcher):
             self._deviation.skip(range(self._next_step + windows, step))
         self._next_step = step
         if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
-            self._report(Effect.NOTE, "main_sits_out", _MAIN_SITS_OUT)
             self._note_contribution()  # Its count decides what the script saves, and when it stops.
 
     def _read_settings(self) -> list[object]:
@@ -377,8 +371,6 @@ class CounterWatch(Watcher):
     def _check_private_state(self, cause: Shift) -> None:
         """State outside the replica follows this worker's iterations. A copy that stays the same, such as a teacher, does no harm."""
         replica, has_skipped, may_hold_weights = self._replica, cause is Shift.SKIP, self._replica.averages.may_hold_weights
-        if self._deviation.skipped and self._setup.settings.is_main_now and not self._may_count:
-            self._report(Effect.NOTE, "main_skips", _MAIN_SKIPS)
         holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
         has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
         if has_moved or replica.averages.private_matrices(holders, replica.model.modules):

@@ -78,9 +78,6 @@ class LossReport(Watcher):
             _thread.gradients = session.gradients
         if not self.is_shared and self._has_other_workers(step.window):
             self.is_shared = True
-            if setup.settings.is_main_now and not setup.logs_whole_loss:
-                text = "the script's own sums over training batches, such as a loss or an accuracy, cover only one worker's share"
-                logger.warning("paceline: %s. paceline.log() covers all workers", text)
 
     def pause_window(self, step: Step) -> None:
         _thread.gradients = None
