@@ -186,6 +186,8 @@ class Feeder:
         if not session.settings.is_main_now:
             session.leave_epoch()
             session.recorder.flush()
+            if not session.backend.replicates:  # The servers allow no second training.
+                raise SystemExit(0)
             session.backend.await_next_training()
             torch.manual_seed(self._seed)  # The next training's sampler may take its order from this seed.
             hub.restrict_to_main()
@@ -252,7 +254,8 @@ class Feeder:
         first = (progress.step - progress.epoch_start) * self.accumulation
         batches = setup.order.batches(progress.epoch)[first : first + steps * self.accumulation]
         grains = setup.division.batch_size // setup.grain
-        if costs := [cost for cost in setup.costs.of_steps(batches, self.accumulation) for _ in range(grains)]:
+        costs = [cost for cost in setup.costs.of_steps(batches, self.accumulation) for _ in range(grains)]
+        if costs and self.session.backend.replicates:  # A policy divides samples by their number.
             self.session.backend.send_costs(progress.step - progress.run_start, costs)
         self._costs_sent = range(progress.step, progress.step + steps // 4)
 

@@ -92,9 +92,12 @@ class _Channel:
     def send(self, kind: Callable[..., Message], step: int, *fields: Any) -> None:
         session = self._session
         message = kind(session.settings.rank, session.setup.phase.training, step, *fields)
-        session.backend.send_evaluation([type(message).__name__, vars(message)])
+        if session.backend.replicates:
+            session.backend.send_evaluation([type(message).__name__, vars(message)])
 
     def receive(self) -> list[Result]:
+        if not self._session.backend.replicates:  # Under a policy the main worker evaluates alone.
+            return []
         results = []
         for message in map(_parse, self._session.backend.take_evaluations()):
             if message is None or message.training != self._session.setup.phase.training:
@@ -234,7 +237,8 @@ class _Lead:
 
     def close(self) -> None:
         self._send({})
-        self._session.backend.count_saved(self._saved)
+        if self._session.backend.replicates:
+            self._session.backend.count_saved(self._saved)
 
     @clock.overhead
     def _from_helper(self, inputs: Any, options: dict[str, Any]) -> Any:

@@ -28,7 +28,7 @@ class Phase(NamedTuple):
     first_step: int = 0
     step: int = 0
     epoch: int = 0
-    lingers: bool = False  # Whether the script calls `Backend.await_next_training` after this training.
+    lingers: bool = False  # Whether the script calls `ReplicaBackend.await_next_training` after this training.
 
 
 class Auditing(NamedTuple):
@@ -164,7 +164,7 @@ class Rerouted(Exception):
 
 
 class DecisionsArrived(Exception):
-    """The main worker's decisions have interrupted `Backend.next` or `Backend.await_next_training`. The caller asks again later."""
+    """The main worker's decisions have interrupted `Backend.next` or `await_next_training`. The caller asks again later."""
 
 
 class Exchange(Protocol):
@@ -258,18 +258,11 @@ class Effect(enum.IntEnum):
     NO_SERVERS = 8  # The parameter server cannot run the script. The text says why, and what helps.
 
 
-class Backend(Protocol):
+class _CommonBackend(Protocol):
     """Connects a session with its run. It gets the `Replica` when it is made, and touches it only inside these calls.
 
     When the run ends for this worker, `next` and `flush` raise what `process.ending` returns.
     """
-
-    @property
-    def replicates(self) -> bool:
-        """Whether the run copies a whole replica to a worker before that worker trains.
-
-        Lockstep does. The parameter server does not, so its workers derive the order of the data from the run's seed.
-        """
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         """Waits for the next step of the script's epoch, which ends before the step `until`.
@@ -283,6 +276,36 @@ class Backend(Protocol):
     def end_step(self, sample: Sequence[float]) -> None:
         """Commits the open step. `sample` is empty, or has a few weights that the run compares to detect drift between replicas."""
 
+    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
+        """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
+
+    def flush(self) -> Pause:
+        """The script has left its loop early. This merges its local steps."""
+
+    def drain(self) -> None:
+        """Makes the worker leave the run after its step. A signal handler calls this."""
+
+    def finish(self, is_sound: bool, has_failed: bool) -> None:
+        """Leaves the run after the script has ended. It first answers requests for as long as the run needs the replica.
+
+        `is_sound` says that the replica is still as the last step has left it, so the run may save it or copy it to other workers.
+        """
+
+    def abandon(self) -> None:
+        """The script has failed in a step, and will start again. This leaves the run, which goes on."""
+
+
+class ServerBackend(_CommonBackend, Protocol):
+    """Servers hold one fixed model. The workers get only its weights, so they derive the order of the data from the run's seed."""
+
+    replicates: Literal[False]
+
+
+class ReplicaBackend(_CommonBackend, Protocol):
+    """The run copies a whole replica to a worker before that worker trains. Only such a run has exchanges, audits and phases."""
+
+    replicates: Literal[True]
+
     def abort_step(self) -> None:
         """Ends a void step that is not pinned. The replica is as it was before, and the run assigns the step again."""
 
@@ -291,9 +314,6 @@ class Backend(Protocol):
 
         Only a step with an exchange needs this call. All workers must make it before the same exchange.
         """
-
-    def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
-        """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
 
     def send_sketch(self, sketch: Sketch) -> None:
         """Answers a task of an `Audit`."""
@@ -313,26 +333,15 @@ class Backend(Protocol):
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""
 
-    def flush(self) -> Pause:
-        """The script has left its loop early. This merges its local steps."""
-
     def begin_phase(self, enrollment: Enrollment, replica: Any) -> None:
         """Enrolls anew with this `Replica`, between two steps. All views of the old `Exchange.vector` become invalid."""
 
     def await_next_training(self) -> None:
         """Waits after a training, until the main script begins another one or this worker becomes the main one."""
 
-    def drain(self) -> None:
-        """Makes the worker leave the run after its step. A signal handler calls this."""
 
-    def finish(self, is_sound: bool, has_failed: bool) -> None:
-        """Leaves the run after the script has ended. It first answers requests for as long as the run needs the replica.
-
-        `is_sound` says that the replica is still as the last step has left it, so the run may save it or copy it to other workers.
-        """
-
-    def abandon(self) -> None:
-        """The script has failed in a step, and will start again. This leaves the run, which goes on."""
+# mypy allows a call of `ReplicaBackend` only after a test of `replicates`.
+Backend = ServerBackend | ReplicaBackend
 
 
 def report_unchecked(backend: Backend, kind: str, text: str) -> None:

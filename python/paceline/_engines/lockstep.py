@@ -15,7 +15,7 @@ import json
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
-from typing import Any
+from typing import Any, Literal
 
 import torch
 
@@ -112,7 +112,7 @@ _POLL_SECONDS = 0.0003  # Pause for each open all-reduce. The worker polls, beca
 
 
 class LockstepBackend:
-    """Joins the run when it is made. It is a `Backend` and its own `Exchange`.
+    """Joins the run when it is made. It is a `ReplicaBackend` and its own `Exchange`.
 
     Raises
     ------
@@ -120,7 +120,7 @@ class LockstepBackend:
         The run does not take this worker.
     """
 
-    replicates = True
+    replicates: Literal[True] = True
     _group_id: int
     _collective: CollectiveExchange | None
 

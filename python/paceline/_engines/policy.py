@@ -17,7 +17,7 @@ import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
-from typing import Any
+from typing import Any, Literal
 
 import torch
 
@@ -103,7 +103,7 @@ def _shuffling_text(order: object) -> str:
 
 
 class PolicyBackend:
-    """Joins the run when it is made. It is a `Backend`.
+    """Joins the run when it is made. It is a `ServerBackend`.
 
     The worker pushes the gradient of each part, and the servers apply it. A fast worker may get several parts of one step, and then
     only the first one moves its schedulers. Under a gradient code, several workers compute a part with the same random numbers.
@@ -114,7 +114,7 @@ class PolicyBackend:
         The run does not take this worker, or the servers cannot do what its optimizer does.
     """
 
-    replicates = False
+    replicates: Literal[False] = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         if settings.code:
@@ -202,49 +202,16 @@ class PolicyBackend:
             self._has_unreported_end = True  # If an exception has ended the window, the batch must go back to the run.
         self._is_pushed = False
 
-    def abort_step(self) -> None:
-        raise AssertionError("only a step with an exchange can abort")
-
-    def pin_step(self) -> None:
-        """Does nothing, because the parameter server never aborts a step."""
-
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step, and is unchecked anyway.
             self._library.paceline_policy_report(kind.encode(), text.encode())
         elif effect in (Effect.NOTE, Effect.UNCHECKED):
             self._warn(text)
 
-    def send_sketch(self, sketch: object) -> None:
-        """The parameter server makes no audits."""
-
-    def send_costs(self, step: int, costs: Sequence[float]) -> None:
-        """Does nothing, because a policy divides samples by their number and ignores their costs."""
-
-    def send_evaluation(self, message: object) -> None:
-        """Under a policy the main worker evaluates alone."""
-
-    def take_evaluations(self) -> list[Any]:
-        return []
-
-    def count_saved(self, seconds: float) -> None:
-        pass
-
-    def share_decisions(self) -> None:
-        """A run with a policy has no replicas."""
-
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
         self._end_lap(stays_in_loop=False)
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
-
-    def begin_phase(self, enrollment: Enrollment, replica: Replica) -> None:
-        raise InvalidArgument(
-            "the script trains a second time, or trains further parameters, but under --sync the servers hold one fixed model",
-            "leave --sync out, or start a run for each phase",
-        )
-
-    def await_next_training(self) -> None:
-        raise SystemExit(0)
 
     def drain(self) -> None:
         self._library.paceline_policy_drain()

@@ -322,9 +322,11 @@ class Cursor:
         # A repeat needs a shared loader to read the same samples again, and an optimizer whose update the session can suppress.
         is_repeatable = bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
         if assignment.exchange and not is_repeatable:
+            assert self._backend.replicates
             self._backend.pin_step()
         is_void = order is not None and step == progress.epoch_start and not self._agree_on_order(order, assignment)
         if is_void and is_repeatable:
+            assert self._backend.replicates
             self._backend.abort_step()
             return None
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
@@ -581,6 +583,7 @@ class Cursor:
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
         shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
         if len(shapes) > 1 or not any(one.weight for one in iterations):
+            assert self._backend.replicates
             self._backend.send_sketch(Sketch(self.audited.number, task.number))
             return []
         return self._pad_with_dummies(self._cut(iterations), len(batches))

@@ -15,6 +15,7 @@ from paceline._state.components import Components
 from paceline._state.replica import Replica
 from paceline._step import gpu_notes
 from paceline._step.setup import Setup
+from paceline.errors import InvalidArgument
 
 Connect = Callable[[Setup, Enrollment, Replica], Backend]
 _SETTINGS = ("optimizer", "schedule")
@@ -88,7 +89,13 @@ class Membership:
         profile = {"machine": environment.machine_name(), "facts": stated, "accepted": setup.settings.accepted_topics}
         enrollment = setup.enrollment(profile, replica)
         if self._enrolled:
-            (backend := self._enrolled[0]).begin_phase(enrollment, replica)
+            backend = self._enrolled[0]
+            if not backend.replicates:
+                raise InvalidArgument(
+                    "the script trains a second time, or trains further parameters, but under --sync the servers hold one fixed model",
+                    "leave --sync out, or start a run for each phase",
+                )
+            backend.begin_phase(enrollment, replica)
         else:
             backend = self._connect(setup, enrollment, replica)
         self._enrolled = backend, replica

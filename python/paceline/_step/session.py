@@ -502,7 +502,8 @@ class Session:
     def share_decisions(self, record: Record) -> None:
         """Makes a framework's decisions a part of every replica."""
         self.replica.decisions = record
-        self.backend.share_decisions()
+        if self.backend.replicates:
+            self.backend.share_decisions()
 
     # ---- where the run is ----
 

@@ -262,7 +262,8 @@ class Step:
         """The step can no longer abort. All workers must pin before the same exchange."""
         if not self._is_pinned:
             self._is_pinned, self._vote.can_repeat = True, False
-            self._backend.pin_step()
+            if self._backend.replicates:
+                self._backend.pin_step()
 
     def rate_factor(self, optimizer: Optimizer) -> float:
         assignment = self.window.assignment
@@ -331,13 +332,17 @@ class Step:
         # A worker that aborts a pinned step gets another worker's replica.
         if (self._vote.is_outvoted or self.has_diverged) and not self.is_aborted:
             self.pin()
-            return self._backend.abort_step()
+            return self._abort()
         if self.is_aborted:
             if self._setup.order and index == 0:  # The repeated step makes a new `SeedVote`.
                 self._setup.order.foreign_seeds = 0
-            return self._backend.abort_step()
+            return self._abort()
         is_sampled = self._exchange is not None and (index % _SAMPLE_EVERY == 0 or self.window.audit.number > 0)
         self._backend.end_step(replica.drift_sample(with_order=index == 0) if is_sampled else [])
+
+    def _abort(self) -> None:
+        assert self._backend.replicates, "the parameter server never aborts a step"
+        self._backend.abort_step()
 
     def pause(self, following: Window) -> None:
         """Interrupts the step for a dummy window, or at the end of the loop. `begin_window` goes on with `following`."""

@@ -240,6 +240,7 @@ class Auditor(Watcher):
         result, seconds = reading.result if reading else Sketch(), self._script_seconds() - began
         seconds /= self._setup.relative_cost(window.iterations)
         result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, round(1e9 * seconds)
+        assert self._backend.replicates
         self._backend.send_sketch(result)
         step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:
