@@ -1,4 +1,4 @@
-set(c_interface lockstep.cc state_buffer.cc sparse.cc telemetry.cc watchdog.cc library.cc)
+set(c_interface interface.cc lockstep.cc state_buffer.cc sparse.cc telemetry.cc watchdog.cc library.cc)
 paceline_module(script DEPS runtime core base EXCEPT ${c_interface})
 # What `import paceline` loads in a script: it shows its C functions and nothing else.
 add_library(paceline_worker_library MODULE)

@@ -9,6 +9,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/python_bridge/records.h"
 #include "paceline/runtime/role_process.h"
 
 // The C functions of both engines read a script's description, and write texts for it. Each
@@ -41,7 +42,7 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
                              .is_editable = each.at("is_editable")});
   }
   if (const auto place = description.find("placement"); place != description.end())
-    profile.placement = {place->at(0), place->at(1), place->at(2), place->at(3)};
+    place->get_to(profile.placement);
   return profile;
 }
 

@@ -20,6 +20,7 @@
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/python_bridge/description.h"
 #include "paceline/python_bridge/exchange.h"
+#include "paceline/python_bridge/interface.h"
 #include "paceline/python_bridge/policy.h"
 #include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <chrono>
-#include <cstring>
 #include <exception>
 #include <memory>
 #include <new>
@@ -22,6 +21,7 @@
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/description.h"
+#include "paceline/python_bridge/records.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
@@ -42,7 +42,7 @@ constexpr std::size_t kFloatsAtOnce = std::size_t{1} << 20U;
 protocol::Enroll enroll_of(const json& description) {
   protocol::Enroll script{.process_id = runtime::draw_process_id(),
                           .tensors = tensors_of(description),
-                          .untrained = description.value("untrained", ""),
+                          .untrained = description.at("untrained"),
                           .units = description.at("units"),
                           .least = description.at("least"),
                           .grain = description.at("grain"),
@@ -50,16 +50,14 @@ protocol::Enroll enroll_of(const json& description) {
                           .epoch_steps = description.at("epoch_steps"),
                           .last_step = description.at("last_step"),
                           .samples = description.at("samples"),
-                          .must_split = description.value("must_split", false),
-                          .scales_loss = description.value("scales_loss", false)};
-  script.can_accumulate = description.value("can_accumulate", false);
-  script.checked_batch = description.value("checked_batch", std::uint64_t{0});
-  script.bf16_share = description.value("bf16_share", 0.0);
-  script.batching = description.value("batching", json()).dump();
-  if (const json phase = description.value("phase", json()); !phase.is_null())
-    script.phase = {phase.at(0), phase.at(1), phase.at(2), phase.at(3), phase.at(4), phase.at(5)};
-  if (const json own = description.value("auditing", json()); !own.is_null())
-    script.auditing = {own.at(0), own.at(1), own.at(2), own.at(3), own.at(4)};
+                          .must_split = description.at("must_split"),
+                          .scales_loss = description.at("scales_loss")};
+  description.at("can_accumulate").get_to(script.can_accumulate);
+  description.at("checked_batch").get_to(script.checked_batch);
+  description.at("bf16_share").get_to(script.bf16_share);
+  description.at("phase").get_to(script.phase);
+  description.at("auditing").get_to(script.auditing);
+  script.batching = description.at("batching").dump();
   script.profile = profile_of(description);
   if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
     script.local_steps = steps.get<std::uint64_t>();
@@ -351,7 +349,7 @@ void begin_task(Worker& worker) {
   json terms = json::array();
   for (const auto& [delta, to_base, to_weights] : task.terms) {
     readers.emplace_back(*delta, script.layout);
-    terms.push_back({delta->groups, to_base, to_weights});
+    terms.push_back({{"groups", delta->groups}, {"to_base", to_base}, {"to_weights", to_weights}});
   }
   text = json{{"kind", task.kind},
               {"depth", script.layout.shape().depth},
@@ -377,37 +375,17 @@ Status join(const char* text) {
   return {};
 }
 
-protocol::Sketch sketch_of(const char* text) {
+template <typename Record>
+Record record_of(const char* text) {
   const json fields = parse_json<json>(text, kLocalJson).value();
-  const auto floats = [](const json& numbers) {
-    std::vector<float> found;
-    for (const json& number : numbers)
-      found.push_back(number.is_null() ? NAN : number.get<float>());
-    return found;
-  };
-  protocol::Sketch sketch{.audit = fields.at("audit"),
-                          .task = fields.at("task"),
-                          .tolerance = fields.at("tolerance"),
-                          .draws = fields.at("draws"),
-                          .nanoseconds = fields.at("nanoseconds"),
-                          .has_low_rank = fields.at("has_low_rank"),
-                          .roundoff = fields.at("roundoff"),
-                          .shapes = fields.at("shapes")};
-  for (const json& entry : fields.at("entries"))
-    sketch.entries.push_back({entry.at(0), floats(entry.at(1)), floats(entry.at(2))});
-  return sketch;
+  return fields.get<Record>();
 }
 
 std::string assignment_json(Worker& worker) {
   const core::lockstep::Assignment& assignment = worker.script().assignment;
-  json parts = json::array();
-  for (const protocol::Range& part : assignment.parts) parts.push_back({part.begin, part.count});
-  json tasks = json::array();
-  for (const auto& [index, range, swaps, dither] : assignment.audit.tasks)
-    tasks.push_back({index, range.begin, range.begin + range.count, swaps, dither});
   json sketches = json::array();
   for (const auto& [tensor, shape] : assignment.sketches)
-    sketches.push_back({tensor, shape.columns, shape.rows});
+    sketches.push_back({{"tensor", tensor}, {"columns", shape.columns}, {"rows", shape.rows}});
   return json{{"step", assignment.step},
               {"sketches", std::move(sketches)},
               {"floats", worker.script().vector.size()},
@@ -417,13 +395,11 @@ std::string assignment_json(Worker& worker) {
               {"is_compared", assignment.is_compared},
               {"has_scaler", assignment.has_scaler},
               {"is_replay", assignment.is_replay},
-              {"rule",
-               {assignment.rule.multiple, static_cast<int>(assignment.rule.audit_result),
-                assignment.rule.exchanges_each_batch}},
-              {"audit", {assignment.audit.number, std::move(tasks)}},
+              {"rule", assignment.rule},
+              {"audit", assignment.audit},
               {"group", assignment.group},
               {"invitation", worker.script().group.id},
-              {"parts", std::move(parts)},
+              {"parts", assignment.parts},
               {"next_step", worker.script().position.step},
               {"run_epoch", worker.loop().run_epoch()}}
       .dump();
@@ -569,18 +545,15 @@ void paceline_lockstep_costs(std::uint64_t step, const float* micro_batches, std
     shared->use([&](Worker& worker) { worker.link().share_costs(costs); });
 }
 
-void paceline_lockstep_vote(const void* vote) {
+void paceline_lockstep_vote(const char* vote) {
   using paceline::protocol::Vote;
-  static_assert(sizeof(Vote) == 16 && offsetof(Vote, certainty) == 5, "see _VOTE in lockstep.py");
-  Vote copy;
-  std::memcpy(&copy, vote, sizeof copy);
-  shared->use_exchange([&](auto& step) { step.vote(copy); });
+  shared->use_exchange([&](auto& step) { step.vote(paceline::script::record_of<Vote>(vote)); });
 }
 
-int paceline_lockstep_tally(void* result) {
-  const auto tally = shared->get([](Worker& worker) { return worker.script().commit.tally; });
-  std::memcpy(result, &tally.result, sizeof tally.result);
-  return tally.skips_differ ? 1 : 0;
+const char* paceline_lockstep_tally() {
+  static std::string text;
+  shared->use([](Worker& worker) { text = nlohmann::json(worker.script().commit.tally).dump(); });
+  return text.c_str();
 }
 
 void paceline_lockstep_set_precision(std::size_t offset, int precision) {
@@ -626,7 +599,7 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
 }
 
 void paceline_lockstep_sketch(const char* fields) {
-  shared->send(paceline::script::sketch_of(fields));
+  shared->send(paceline::script::record_of<paceline::protocol::Sketch>(fields));
 }
 
 void paceline_lockstep_high_rank(std::uint32_t tensor) {
@@ -678,11 +651,8 @@ void paceline_lockstep_gathered() {
 const char* paceline_lockstep_group() {
   thread_local std::string text;
   shared->use([](Worker& worker) {
-    const auto& [id, rank, size, backend, is_local, hosts, port, problem, has_formed] =
-        worker.script().group;
-    text =
-        nlohmann::json{id, rank, size, backend, is_local, hosts, port, shared->may_spread()}.dump(
-            -1, ' ', true, nlohmann::json::error_handler_t::replace);
+    text = invitation_of(worker.script().group, shared->may_spread())
+               .dump(-1, ' ', true, nlohmann::json::error_handler_t::replace);
   });
   return text.c_str();
 }

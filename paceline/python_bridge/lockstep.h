@@ -17,7 +17,7 @@ extern "C" {
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}],
 //    "untrained": "", "units": 32, "least": 1, "grain": 1, "capacity": 32, "epoch_steps": 100,
 //    "last_step": 0, "samples": 32, "local_steps": null, "must_split": false,
-//    "phase": [0, 0, 0, 0, 0, false]}
+//    "phase": {"training": 0, ...}, ...}
 //
 // A further call begins the next phase (Worker::begin_phase).
 int paceline_lockstep_join(const char* description, char* error, std::size_t size);
@@ -37,7 +37,8 @@ void paceline_lockstep_done(const paceline::script::StateBuffer* model,
                             std::uint64_t essential_bytes, int is_base);
 // After Merge, the first of these returns the MergeTask as JSON. The others use its streams.
 //
-//   {"kind": 2, "depth": 120, "terms": [[groups, to_base, to_weights]], "groups": 8 or null}
+//   {"kind": 2, "depth": 120, "terms": [{"groups": 8, "to_base": 1, "to_weights": 0}],
+//    "groups": 8 or null}
 const char* paceline_lockstep_begin_task();
 void paceline_lockstep_read_term(std::size_t term, std::byte* bytes, std::size_t size);
 int paceline_lockstep_write_change(const std::byte* bytes, std::size_t size);  // 1: no memory
@@ -45,8 +46,9 @@ void paceline_lockstep_end_task(double base_norm, std::uint64_t hash, std::uint6
 int paceline_lockstep_base_role();
 // Returns JSON that is valid until the next call:
 //
-//   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "parts": [[224, 10]],
-//    "is_replay": false, "rule": [1, 0, false], "next_step": 7, "run_epoch": 0}
+//   {"step": 7, "mode": "exact", "is_extra": false, "is_screened": true, "is_replay": false,
+//    "parts": [{"begin": 224, "count": 10}], "rule": {"multiple": 1, ...},
+//    "next_step": 7, "run_epoch": 0}
 //
 // The keys up to `rule` describe the last assignment, and `next_step` is the step of position().
 // The modes are "alone", "exact", "coded" and "local". `run_epoch` is 2^63 when the
@@ -76,9 +78,9 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);
 // Takes the fields of a protocol::Sketch as JSON, with null for a number that is not finite.
 void paceline_lockstep_sketch(const char* fields);
-// Both pointers lead to the bytes of a protocol::Vote. The second call returns Tally::skips_differ.
-void paceline_lockstep_vote(const void* vote);
-int paceline_lockstep_tally(void* result);
+// A protocol::Vote and a protocol::Tally, as JSON (records.h).
+void paceline_lockstep_vote(const char* vote);
+const char* paceline_lockstep_tally();
 void paceline_lockstep_high_rank(std::uint32_t tensor);
 int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();  // Any thread may call it.

@@ -3,6 +3,8 @@
 #include <future>
 #include <vector>
 
+#include "paceline/python_bridge/interface.h"
+
 namespace sparse = paceline::compression::sparse;
 
 // Runs a sparse::Merge for python/paceline/_state/sparse.py. Returns 1 without memory or threads.

@@ -4,6 +4,8 @@
 
 #include <cstdint>
 
+#include "paceline/python_bridge/interface.h"
+
 using paceline::runtime::TelemetrySender;
 
 extern "C" {

@@ -3,6 +3,7 @@
 #include "paceline/runtime/watchdog.h"
 
 #include "paceline/os/self.h"
+#include "paceline/python_bridge/interface.h"
 
 using paceline::runtime::Watchdog;
 

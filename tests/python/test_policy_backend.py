@@ -9,6 +9,7 @@ import pytest
 import torch
 from paceline import script
 from paceline._engines import policy
+from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
@@ -28,8 +29,8 @@ class Library:
         calls |= {"announce": self.offsets.append, "report": lambda kind, _: self.differences.append(kind)}
         calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
         self.functions = types.SimpleNamespace()
-        for name in policy._SIGNATURES:
-            setattr(self.functions, f"paceline_policy_{name}", functools.partial(calls.get(name, lambda *_: 0)))
+        for name in json.loads(environment.library().paceline_interface())["functions"]:
+            setattr(self.functions, name, functools.partial(calls.get(name.removeprefix("paceline_policy_"), lambda *_: 0)))
 
     def next(self, until, batch):
         batch[:] = self.positions[0], 1
@@ -57,7 +58,7 @@ def usual_clipping(monkeypatch):
 
 def connect(monkeypatch, positions, *objects, batch_size=1):
     library = Library(positions, {"step": 0, "epoch": 0})
-    monkeypatch.setattr(policy, "declare", lambda *_: library.functions)
+    monkeypatch.setattr(policy, "library", lambda: library.functions)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     session = Session(Settings(rank=1, policy="asp"))
     session.add(*objects)
@@ -69,7 +70,7 @@ def connect(monkeypatch, positions, *objects, batch_size=1):
 def join(monkeypatch, positions, run_epoch=0, rank=1, code=""):
     """A script with ten batches in an epoch. Batch i has the sample i."""
     library = Library(positions, {"step": 0, "epoch": run_epoch})
-    monkeypatch.setattr(policy, "declare", lambda *_: library.functions)
+    monkeypatch.setattr(policy, "library", lambda: library.functions)
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)

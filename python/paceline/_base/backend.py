@@ -21,7 +21,7 @@ Sketches = Sequence[tuple[int, int, int]]  # Each has the index of a tensor, and
 
 
 class Phase(NamedTuple):
-    """The fields of `protocol::ScriptPhase`, in their order."""
+    """The fields of `protocol::ScriptPhase`."""
 
     training: int = 0
     growth: int = 0
@@ -32,7 +32,7 @@ class Phase(NamedTuple):
 
 
 class Auditing(NamedTuple):
-    """The fields of `protocol::Auditing`, in their order."""
+    """The fields of `protocol::Auditing`."""
 
     is_possible: bool = False
     can_add_dry_runs: bool = False
@@ -117,13 +117,21 @@ class Audit(NamedTuple):
     tasks: Sequence[AuditTask] = ()
 
 
+class SketchEntry(NamedTuple):
+    """The fields of `protocol::Sketch::Entry`. None stands for a number that is not finite."""
+
+    weight: float
+    gradient: list[float | None]
+    buffers: list[float | None]
+
+
 @dataclasses.dataclass
 class Sketch:
-    """The fields of `protocol::Sketch`. None stands for a number that is not finite."""
+    """The fields of `protocol::Sketch`."""
 
     audit: int = 0
     task: int = 0
-    entries: list[tuple[float, list[float | None], list[float | None]]] = dataclasses.field(default_factory=list)
+    entries: list[SketchEntry] = dataclasses.field(default_factory=list)
     tolerance: float = 0.0
     draws: int = 0
     nanoseconds: int = 0
@@ -141,7 +149,7 @@ class Certainty(enum.IntEnum):
 
 
 class Vote(NamedTuple):
-    """The fields of `protocol::Vote`, in their order."""
+    """The fields of `protocol::Vote`."""
 
     skips_backward: bool = False
     skips_update: bool = False

@@ -6,7 +6,6 @@ A script's broken kernel raises the same errors. The run tells the two apart (pa
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import re
 import sys
@@ -52,9 +51,7 @@ def exit_after(error: BaseException | None, to_agent: int, training: int = 0, pa
     """
     if to_agent < 0 or not (text := find(error)):
         return
-    report = environment.library().paceline_device_failed
-    report.restype, report.argtypes = None, [ctypes.c_int, ctypes.c_char_p, *[ctypes.c_uint64] * 4]
-    report(to_agent, text.encode(errors="replace"), training, *part)
+    environment.library().paceline_device_failed(to_agent, text.encode(errors="replace"), training, *part)
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(Exception):  # The script may have closed or replaced it.
             stream.flush()

@@ -17,7 +17,20 @@ from typing import Any, NoReturn, cast
 
 from paceline.errors import InvalidArgument, NotFound, Unavailable
 
-Signatures = dict[str, tuple[type | None, list[type]]]
+# The keys are the results of `type_name` in paceline/python_bridge/interface.cc.
+C_TYPES: dict[str, type | None] = {
+    "void": None,
+    "int": ctypes.c_int,
+    "uint32": ctypes.c_uint32,
+    "uint64": ctypes.c_uint64,
+    "float": ctypes.c_float,
+    "double": ctypes.c_double,
+    "char*": ctypes.c_char_p,
+    "void*": ctypes.c_void_p,
+    "int*": ctypes.POINTER(ctypes.c_int),
+    "uint64*": ctypes.POINTER(ctypes.c_uint64),
+    "double*": ctypes.POINTER(ctypes.c_double),
+}
 
 LONGEST_NAME = 64  # Characters of a machine's name that a run keeps.
 
@@ -171,23 +184,19 @@ def variables(**more: str) -> dict[str, str]:
 
 @functools.cache
 def library() -> ctypes.CDLL:
-    """Loads the worker's library."""
-    return ctypes.CDLL(str(pathlib.Path(__file__).parents[1] / "libpaceline_worker.so"))
-
-
-def declare(prefix: str, signatures: Signatures) -> ctypes.CDLL:
-    """Gives these functions of the library their types of result and arguments, and returns the library."""
-    for name, (result, arguments) in signatures.items():
-        function = getattr(library(), f"{prefix}_{name}")
-        function.restype, function.argtypes = result, arguments
-    return library()
+    """Loads the worker's library, and gives each function the signature that the library states for it."""
+    loaded = ctypes.CDLL(str(pathlib.Path(__file__).parents[1] / "libpaceline_worker.so"))
+    loaded.paceline_interface.restype = ctypes.c_char_p
+    for name, signature in json.loads(loaded.paceline_interface())["functions"].items():
+        function = getattr(loaded, name)
+        function.restype = C_TYPES[signature["result"]]
+        function.argtypes = [C_TYPES[argument] for argument in signature["arguments"]]
+    return loaded
 
 
 def ask_for_status(run: Settings) -> dict[str, Any]:
     """Returns what `paceline status --json` prints."""
-    ask = library().paceline_status
-    ask.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_size_t]
     text = ctypes.create_string_buffer(1 << 20)
-    if ask(os.fsencode(run.status), text, len(text)):
+    if library().paceline_status(os.fsencode(run.status), text, len(text)):
         raise Unavailable(text.value.decode(errors="replace"))
     return cast("dict[str, Any]", json.loads(text.value))

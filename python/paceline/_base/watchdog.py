@@ -7,21 +7,13 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from ctypes import c_int
 from typing import TypeVar
 
 from paceline._base.clock import clock
-from paceline._base.environment import Settings, Signatures, declare
+from paceline._base.environment import Settings, library
 
 T = TypeVar("T")
 
-_SIGNATURES: Signatures = {
-    "mark": (c_int, [c_int]),
-    "stack_signal": (c_int, []),
-    "await_interrupt": (c_int, []),
-    "stacks_are_logged": (None, []),
-    "release": (None, []),
-}
 _END = object()
 _LOADING = 1  # Value of protocol::Activity::Kind.
 
@@ -47,7 +39,6 @@ def watched(batches: Iterator[T]) -> Iterator[T]:
 def start(settings: Settings, give_replica: Callable[[], object]) -> None:
     """Starts the thread that waits for the run's interrupts. It calls `give_replica` before the process ends."""
     global _mark
-    library = declare("paceline_watchdog", _SIGNATURES)
     try:
         log = os.open(os.path.join(settings.folder_now(), "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND)
     except OSError:
@@ -56,19 +47,19 @@ def start(settings: Settings, give_replica: Callable[[], object]) -> None:
     def rescue() -> None:
         restarts = False
         while not restarts:
-            restarts = library.paceline_watchdog_await_interrupt()
+            restarts = library().paceline_watchdog_await_interrupt()
             faulthandler.dump_traceback(log)
-            library.paceline_watchdog_stacks_are_logged()
+            library().paceline_watchdog_stacks_are_logged()
         try:
             threading.Thread(target=sys.stdout.flush, daemon=True).start()  # The script may hang with the stream's lock.
             give_replica()
         finally:
-            library.paceline_watchdog_release()
+            library().paceline_watchdog_release()
 
-    faulthandler.register(library.paceline_watchdog_stack_signal(), log)
+    faulthandler.register(library().paceline_watchdog_stack_signal(), log)
     os.register_at_fork(after_in_child=_stop_marking)
     threading.Thread(target=rescue, name="paceline-watchdog", daemon=True).start()
-    _mark = library.paceline_watchdog_mark
+    _mark = library().paceline_watchdog_mark
 
 
 def _stop_marking() -> None:

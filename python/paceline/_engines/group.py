@@ -27,7 +27,7 @@ _LOOPBACK = "127.0.0.1"
 
 
 class Invitation(NamedTuple):
-    """The fields of `protocol::Group`, in their order, and one setting of the run."""
+    """The fields of `protocol::Group`, and one setting of the run."""
 
     id: int
     rank: int
@@ -40,7 +40,7 @@ class Invitation(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """The fields of `protocol::Placement`, in their order."""
+    """The fields of `protocol::Placement`."""
 
     cluster: str
     machine: str

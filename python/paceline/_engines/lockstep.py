@@ -12,9 +12,8 @@ import enum
 import functools
 import itertools
 import json
-import struct
 from collections.abc import Callable, Iterator, Sequence
-from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
+from ctypes import c_double, c_float
 from typing import Any, Literal
 
 import torch
@@ -37,7 +36,7 @@ from paceline._base.backend import (
     Vote,
 )
 from paceline._base.clock import clock
-from paceline._base.environment import Settings, Signatures, declare
+from paceline._base.environment import Settings, library
 from paceline._engines.collective import CollectiveExchange, TypedView
 from paceline._engines.group import Group, Invitation, Placement
 from paceline._engines.lending import LendingView
@@ -48,55 +47,6 @@ from paceline._state.base import MergeTask
 from paceline._state.replica import BaseRole, Replica, essential_bytes
 from paceline.errors import InvalidArgument
 
-_SIGNATURES: Signatures = {
-    "join": (c_int, [c_char_p, c_char_p, c_size_t]),
-    "vector": (c_void_p, []),
-    "discard_vector": (None, []),
-    "next": (c_int, [c_uint64, c_uint64, c_uint64]),
-    "end_lap": (None, [c_double, c_double]),
-    "flush": (c_int, []),
-    "linger": (c_int, [c_int]),
-    "finish": (c_int, [c_int, c_int]),
-    "done": (None, [c_void_p, c_void_p, c_uint64, c_int]),
-    "begin_task": (c_char_p, []),
-    "read_term": (None, [c_size_t, c_void_p, c_size_t]),
-    "write_change": (c_int, [c_void_p, c_size_t]),
-    "end_task": (None, [c_double, c_uint64, c_uint64]),
-    "base_role": (c_int, []),
-    "count_overhead": (None, [c_double]),
-    "assignment": (c_char_p, []),
-    "restoring": (c_void_p, [c_int]),
-    "share_decisions": (None, [c_void_p]),
-    "take_decisions": (c_void_p, []),
-    "send_evaluation": (None, [c_void_p]),
-    "take_evaluation": (c_void_p, []),
-    "count_saved": (None, [c_double]),
-    "costs": (None, [c_uint64, POINTER(c_float), c_size_t]),
-    "vote": (None, [c_char_p]),
-    "tally": (c_int, [c_char_p]),
-    "set_precision": (None, [c_size_t, c_int]),
-    "lend": (c_int, [c_size_t, c_void_p, c_size_t]),
-    "read_mean": (None, [c_size_t, c_void_p, c_size_t]),
-    "ready": (None, [c_size_t, c_double]),
-    "end_step": (None, [POINTER(c_float), c_size_t]),
-    "abort_step": (None, []),
-    "pin_step": (None, []),
-    "finding": (None, [c_int, c_char_p, c_char_p, c_uint64]),
-    "sketch": (None, [c_char_p]),
-    "high_rank": (None, [ctypes.c_uint32]),
-    "may_apply": (c_int, [c_double]),
-    "has_outcome": (c_int, []),
-    "await_mean": (c_int, [POINTER(c_double), c_double]),
-    "begin_collective": (c_int, []),
-    "offer": (None, [c_double, c_double]),
-    "gathered": (None, []),
-    "group": (c_char_p, []),
-    "answer_group": (None, [c_uint64, c_int, c_char_p]),
-    "group_formed": (None, [c_uint64]),
-    "drain": (None, []),
-    "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
-    "leave": (None, []),
-}
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/lockstep/worker.
 _Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT", start=0)
@@ -105,7 +55,6 @@ _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
 _SNAPSHOTS = (_Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT, _Action.RESULT_SNAPSHOT)
 _PRECISIONS = {torch.float16: 1, torch.bfloat16: 2, torch.float32: 3}  # Values of `compression::Precision`.
-_VOTE = struct.Struct("??B??Bd")  # Layout of `protocol::Vote` in memory.
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 _POLL_SECONDS = 0.0003  # Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
@@ -125,7 +74,7 @@ class LockstepBackend:
     _collective: CollectiveExchange | None
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
-        self._library = declare("paceline_lockstep", _SIGNATURES)
+        self._library = library()
         self._settings = settings
         self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
         self._is_over = False
@@ -139,7 +88,8 @@ class LockstepBackend:
         model = replica.model
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
         description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": bool(replica.scalers)}
-        description["placement"] = Placement.of(model.devices())
+        description["placement"] = Placement.of(model.devices())._asdict()
+        description |= {"phase": enrollment.phase._asdict(), "auditing": enrollment.auditing._asdict()}
         self._is_scaled = any(scaler.is_enabled() for scaler in replica.scalers)
         types = model.gradient_types(self._is_scaled)
         description["bf16_share"] = (
@@ -165,13 +115,14 @@ class LockstepBackend:
         if action != _Action.TRAIN:
             return self._pause(action)
         fields = self._position()
-        parts = [part for first, count in fields["parts"] for part in self._by_step(first, first + count)]
+        ranges = [(part["begin"], part["count"]) for part in fields["parts"]]
+        parts = [part for first, count in ranges for part in self._by_step(first, first + count)]
         if fields["mode"] == "coded":  # Each part is a partition, even if it is empty.
-            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in fields["parts"]]
+            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in ranges]
         exchange = self if fields["mode"] in ("exact", "coded") else None
         if fields["floats"] != len(self.vector):
             self.vector = transfers.floats_at(self.vector.data_ptr(), fields["floats"])
-        audit = _audit(*fields["audit"])
+        audit = _audit(**fields["audit"])
         if exchange and not audit.number:
             self._replica.base.drop()
         elif exchange or fields["mode"] == "alone":
@@ -185,7 +136,7 @@ class LockstepBackend:
             self._library.paceline_lockstep_discard_vector()
         self._flat.end_exchange()  # An exception may have ended the last backward pass.
         screen = self._library.paceline_lockstep_may_apply if fields["is_screened"] else None
-        rule = PartRule(*fields["rule"])
+        rule = PartRule(**fields["rule"])
         return Assignment(
             fields["step"],
             fields["mode"],
@@ -198,7 +149,7 @@ class LockstepBackend:
             fields["has_scaler"],
             collective=self._begin_collective if self._collective else None,
             audit=audit,
-            sketches=fields["sketches"],
+            sketches=[(sketch["tensor"], sketch["columns"], sketch["rows"]) for sketch in fields["sketches"]],
             flat=None if fields["has_scaler"] else self._flat,  # The search for an overflow reads the vector.
             is_compared=fields["is_compared"],
         )
@@ -246,7 +197,8 @@ class LockstepBackend:
 
         fields, base = json.loads(self._library.paceline_lockstep_begin_task()), self._replica.base
         kind = fields.pop("kind")
-        task = MergeTask(**fields, read=read, write=write)
+        terms = [(term["groups"], term["to_base"], term["to_weights"]) for term in fields.pop("terms")]
+        task = MergeTask(**fields, terms=terms, read=read, write=write)
         if kind in (_Task.ADOPT_ORIGIN, _Task.ADOPT):
             base.adopt()
         elif kind == _Task.MOVE_BASE:
@@ -264,7 +216,7 @@ class LockstepBackend:
         reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
         position = self._position()
         if action == _Action.AUDIT:
-            return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(*position["rule"]), audit=_audit(*position["audit"]))
+            return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(**position["rule"]), audit=_audit(**position["audit"]))
         return Pause(reasons[action], position["next_step"], position["run_epoch"])
 
     def _position(self) -> dict[str, Any]:
@@ -276,7 +228,7 @@ class LockstepBackend:
             yield Part(step, max(begin - first, 0), min(end - first, self._units))
 
     def vote(self, vote: Vote) -> None:
-        self._library.paceline_lockstep_vote(_VOTE.pack(*vote))
+        self._library.paceline_lockstep_vote(json.dumps(vote._asdict()).encode())
 
     def ready(self, offset: int, weight: float) -> None:
         self._library.paceline_lockstep_ready(offset, weight)
@@ -296,9 +248,8 @@ class LockstepBackend:
         return weight.value if outcome == _Outcome.MEAN else None
 
     def tally(self) -> Tally:
-        result = ctypes.create_string_buffer(_VOTE.size)
-        skips_differ = self._library.paceline_lockstep_tally(result)
-        return Tally(Vote(*_VOTE.unpack(result.raw)), bool(skips_differ))
+        fields = json.loads(self._library.paceline_lockstep_tally())
+        return Tally(Vote(**fields.pop("result")), **fields)
 
     def pin_step(self) -> None:
         self._library.paceline_lockstep_pin_step()
@@ -320,7 +271,7 @@ class LockstepBackend:
 
     def _join_group(self, number: int) -> None:
         def invitation() -> Invitation:
-            return Invitation(*json.loads(self._library.paceline_lockstep_group()))
+            return Invitation(**json.loads(self._library.paceline_lockstep_group()))
 
         def answer(port: int, problem: str) -> None:
             self._library.paceline_lockstep_answer_group(number, port, problem.encode(errors="replace"))
@@ -364,7 +315,8 @@ class LockstepBackend:
         self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
 
     def send_sketch(self, sketch: Sketch) -> None:
-        self._library.paceline_lockstep_sketch(json.dumps(vars(sketch), allow_nan=False).encode())
+        fields = vars(sketch) | {"entries": [entry._asdict() for entry in sketch.entries]}
+        self._library.paceline_lockstep_sketch(json.dumps(fields, allow_nan=False).encode())
 
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
         self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))
@@ -422,4 +374,4 @@ class LockstepBackend:
 
 
 def _audit(number: int, tasks: list[Any]) -> Audit:
-    return Audit(number, [AuditTask(*task) for task in tasks])
+    return Audit(number, [AuditTask(**task) for task in tasks])

@@ -16,7 +16,7 @@ import json
 import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from ctypes import POINTER, c_char_p, c_double, c_float, c_int, c_size_t, c_uint64, c_void_p
+from ctypes import c_uint64, c_void_p
 from typing import Any, Literal
 
 import torch
@@ -24,7 +24,7 @@ import torch
 from paceline._base import advice, process, saving, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.clock import clock
-from paceline._base.environment import Settings, Signatures, declare
+from paceline._base.environment import Settings, library
 from paceline._data.order import Order
 from paceline._engines.push import Push
 from paceline._engines.server_optimizer import ServerOptimizer
@@ -35,24 +35,6 @@ from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel, chunks_of, crossing_type
 from paceline.errors import InvalidArgument
 
-_SIGNATURES: Signatures = {
-    "join": (c_int, [c_char_p, c_void_p, c_size_t, c_char_p, c_size_t]),
-    "next": (c_int, [c_uint64, POINTER(c_uint64)]),
-    "upcoming": (c_size_t, [POINTER(c_uint64), c_size_t]),
-    "read": (c_int, [c_uint64, c_void_p, c_uint64]),
-    "write": (None, [c_uint64, c_void_p, c_uint64]),
-    "announce": (None, [c_uint64]),
-    "end_step": (None, [c_char_p, c_double, c_float, c_float]),
-    "timing": (None, [c_double, c_double, c_double]),
-    "report": (None, [c_char_p, c_char_p]),
-    "finish": (c_int, [c_int]),
-    "views": (c_size_t, [POINTER(c_void_p), POINTER(c_uint64), c_size_t]),
-    "done": (None, []),
-    "start": (None, [c_char_p, c_size_t]),
-    "drain": (None, []),
-    "ending": (c_int, [c_char_p, c_size_t, POINTER(c_int)]),
-    "leave": (None, []),
-}
 _MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
 _MAX_START = 16384  # Bytes of a text in a message.
@@ -120,7 +102,7 @@ class PolicyBackend:
         if settings.code:
             _check_repeatable(replica)
         check_wrappers(replica)
-        self._library = declare("paceline_policy", _SIGNATURES)
+        self._library = library()
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica

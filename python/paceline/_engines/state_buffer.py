@@ -2,28 +2,14 @@
 
 from __future__ import annotations
 
-import ctypes
-import functools
 import io
 import os
 import weakref
-from ctypes import c_char, c_char_p, c_int, c_size_t, c_void_p
+from ctypes import c_char, c_void_p
 
-from paceline._base.environment import Signatures, declare
+from paceline._base.environment import library
 
-_SIGNATURES: Signatures = {
-    "create": (c_void_p, [c_char_p, c_size_t]),
-    "append": (c_int, [c_void_p, c_void_p, c_size_t]),
-    "size": (c_size_t, [c_void_p]),
-    "read": (c_size_t, [c_void_p, c_size_t, c_void_p, c_size_t]),
-    "free": (None, [c_void_p]),
-}
 _NO_ROOM = "neither the disk nor the memory has room for a copy of the optimizer's state"
-
-
-@functools.cache
-def _library() -> ctypes.CDLL:
-    return declare("paceline_state_buffer", _SIGNATURES)
 
 
 class StateBuffer:
@@ -32,25 +18,25 @@ class StateBuffer:
     def __init__(self, handle: int) -> None:
         self._as_parameter_ = c_void_p(handle)  # Value that ctypes passes to a function.
         self._offset = 0
-        weakref.finalize(self, _library().paceline_state_buffer_free, handle).atexit = False
+        weakref.finalize(self, library().paceline_state_buffer_free, handle).atexit = False
 
     @classmethod
     def create(cls, folder: str | os.PathLike[str], size: int) -> StateBuffer:
         """Returns an empty buffer. It can be read once it has `size` bytes."""
-        if handle := _library().paceline_state_buffer_create(os.fsencode(folder), size):
+        if handle := library().paceline_state_buffer_create(os.fsencode(folder), size):
             return cls(handle)
         raise MemoryError(_NO_ROOM)
 
     def write(self, data: memoryview, /) -> int:
-        if not _library().paceline_state_buffer_append(self, (c_char * len(data)).from_buffer(data), len(data)):
+        if not library().paceline_state_buffer_append(self, (c_char * len(data)).from_buffer(data), len(data)):
             raise MemoryError(_NO_ROOM)
         return len(data)
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        self._offset = offset + (_library().paceline_state_buffer_size(self) if whence == io.SEEK_END else 0)
+        self._offset = offset + (library().paceline_state_buffer_size(self) if whence == io.SEEK_END else 0)
         return self._offset
 
     def readinto(self, data: memoryview, /) -> int:
-        count = int(_library().paceline_state_buffer_read(self, self._offset, (c_char * len(data)).from_buffer(data), len(data)))
+        count = int(library().paceline_state_buffer_read(self, self._offset, (c_char * len(data)).from_buffer(data), len(data)))
         self._offset += count
         return count

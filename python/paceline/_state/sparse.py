@@ -5,17 +5,15 @@ paceline/algo/compression/sparse.h describes the format. Both forms give the sam
 
 from __future__ import annotations
 
-import functools
-import struct
-from collections.abc import Callable, Sequence
-from ctypes import c_char_p, c_int, c_size_t, c_uint32, c_void_p
+from collections.abc import Sequence
+from ctypes import Structure, c_float, c_uint32, c_void_p
 from typing import NamedTuple
 
 import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from paceline._base.environment import declare
+from paceline._base.environment import library
 
 LANES = 64
 MAX_DEPTH = 120
@@ -76,10 +74,12 @@ def difference(first: Tensor, second: Tensor) -> Tensor:
     return (first - second).masked_fill_(first.view(torch.int32) == second.view(torch.int32), 0)
 
 
-@functools.cache
-def _kernel() -> Callable[..., int]:
-    arguments: list[type] = [c_char_p, c_size_t, c_void_p, c_size_t, c_char_p, c_size_t, c_uint32, c_uint32, c_void_p, c_size_t]
-    return declare("paceline_sparse", {"merge": (c_int, arguments)}).paceline_sparse_merge
+class _KernelRun(Structure):
+    _fields_ = (("weights", c_void_p), ("count", c_uint32), ("dropped_bits", c_uint32))
+
+
+class _KernelTerm(Structure):
+    _fields_ = (("blocks", c_void_p), ("groups", c_uint32), ("to_base", c_float), ("to_weights", c_float))
 
 
 def merge_on_host(
@@ -87,10 +87,11 @@ def merge_on_host(
 ) -> Tensor | None:
     """Adds the terms and makes the next message, in one pass. Each run has contiguous float32 weights, and names their own type."""
     out = empty(len(base), depth, groups) if groups else None
-    run_table = b"".join(struct.pack("PII", run.data_ptr(), run.numel(), _DROPPED_BITS.get(dtype, 0)) for run, dtype in runs)
-    term_table = b"".join(struct.pack("PIff4x", message.data_ptr(), message.shape[1], *factors) for message, *factors in terms)
+    run_table = b"".join(_KernelRun(run.data_ptr(), run.numel(), _DROPPED_BITS.get(dtype, 0)) for run, dtype in runs)
+    term_table = b"".join(_KernelTerm(message.data_ptr(), message.shape[1], *factors) for message, *factors in terms)
     threads = min(torch.get_num_threads(), 1 + len(base) // _WEIGHTS_PER_THREAD)
     address = None if out is None else out.data_ptr()
-    if _kernel()(run_table, len(runs), base.data_ptr(), len(base), term_table, len(terms), depth, groups or 1, address, threads):
+    merge = library().paceline_sparse_merge
+    if merge(run_table, len(runs), base.data_ptr(), len(base), term_table, len(terms), depth, groups or 1, address, threads):
         raise MemoryError("the machine has no memory or no thread for a merge")
     return out

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import dataclasses
 import itertools
 import traceback
@@ -45,9 +44,7 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 def report_out_of_memory(settings: Settings, error: BaseException, samples: int) -> None:
     """Tells the agent to start this worker again. It frees the failed iteration, because the worker may have to give its replica."""
     traceback.clear_frames(error.__traceback__)
-    report = environment.library().paceline_out_of_memory
-    report.restype, report.argtypes = None, [ctypes.c_int, ctypes.c_uint64]
-    report(settings.to_agent, samples)
+    environment.library().paceline_out_of_memory(settings.to_agent, samples)
 
 
 @dataclasses.dataclass(frozen=True)

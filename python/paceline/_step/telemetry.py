@@ -13,14 +13,13 @@ import numbers
 import os
 import time
 from collections.abc import Mapping
-from ctypes import c_char_p, c_double, c_uint64
 from typing import Any, Protocol, SupportsFloat
 
 import torch
 
 from paceline._base import transfers
 from paceline._base.backend import ENDLESS
-from paceline._base.environment import Signatures, declare
+from paceline._base.environment import library
 from paceline._data.division import Iteration
 from paceline._state.components import Components
 from paceline._state.replica import Progress
@@ -29,11 +28,6 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
-_SIGNATURES: Signatures = {
-    "add": (None, [c_char_p, c_uint64, c_double, c_double]),
-    "describe": (None, [c_char_p, *[c_uint64] * 6]),
-    "flush": (None, []),
-}
 _MAX_NAME = 128  # protocol::kMaxMetricName, in bytes.
 _MAX_HELD = 4096  # Limit for waiting values. The recorder drops further values.
 _NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
@@ -87,9 +81,8 @@ class Sender:
     """Calls the functions of paceline/python_bridge/telemetry.cc."""
 
     def __init__(self) -> None:
-        library = declare("paceline_telemetry", _SIGNATURES)
-        self.add, self.describe = library.paceline_telemetry_add, library.paceline_telemetry_describe
-        self.flush = library.paceline_telemetry_flush
+        self.add, self.describe = library().paceline_telemetry_add, library().paceline_telemetry_describe
+        self.flush = library().paceline_telemetry_flush
 
 
 @dataclasses.dataclass

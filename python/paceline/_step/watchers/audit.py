@@ -16,7 +16,7 @@ import numpy
 import torch
 
 from paceline import _compat, _patches
-from paceline._base.backend import Backend, Sketch
+from paceline._base.backend import Backend, Sketch, SketchEntry
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, call_alike
@@ -96,7 +96,8 @@ class _Reading:
             with _compat.without_operator_modes():  # They would make the sketch as slow as the iteration.
                 gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
                 changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
-                self.result.entries[self._closed :] = [(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])]
+                entry = SketchEntry(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])
+                self.result.entries[self._closed :] = [entry]
 
     def _sketch_gradients(self) -> torch.Tensor:
         return sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
