@@ -25,9 +25,9 @@ from paceline._data.division import Iteration
 from paceline._data.order import can_share
 from paceline._data.stream import is_stream
 from paceline._step import telemetry
-from paceline._step.cursor import Window
 from paceline._step.session import Session, current
 from paceline._step.step import Step
+from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 # Lightning has two packages with the same content.

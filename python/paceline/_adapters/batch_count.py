@@ -7,7 +7,7 @@ drift apart. Frameworks, and loops that ask `should_step`, do not need it.
 from __future__ import annotations
 
 from paceline._state.replica import Progress
-from paceline._step.cursor import Window
+from paceline._step.window import Window
 
 _MAX_DUMMIES = 256  # The other workers wait while this worker counts up to them.
 

@@ -20,8 +20,8 @@ from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.generators import offset_seeds
 from paceline._data.order import Order
-from paceline._step.cursor import Window
 from paceline._step.session import Session
+from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"

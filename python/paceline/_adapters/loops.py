@@ -25,9 +25,9 @@ from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, seed_all
 from paceline._data.order import Order
 from paceline._data.prefetcher import Prefetcher, loader_inside
-from paceline._step.cursor import Window
 from paceline._step.session import Session
 from paceline._step.step import Step
+from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 _UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"

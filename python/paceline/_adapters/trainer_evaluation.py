@@ -35,8 +35,8 @@ from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._data.generators import Generators
 from paceline._data.reader import Reader
-from paceline._step.cursor import Window
 from paceline._step.session import Session
+from paceline._step.window import Window
 
 _MAX_OUTPUT_BYTES = 1 << 20  # For one batch.
 _MAX_STORED_BYTES = 1 << 28  # For the results of one evaluation.

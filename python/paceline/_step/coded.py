@@ -10,7 +10,7 @@ from paceline._base import advice, transfers
 from paceline._base.backend import Exchange, Tally
 from paceline._state.savepoint import Savepoint
 from paceline._state.tensors import FlatModel, chunks_of
-from paceline._step.cursor import Window
+from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 

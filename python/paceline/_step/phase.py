@@ -8,7 +8,7 @@ from paceline._base import saving, transfers
 from paceline._base.backend import Backend
 from paceline._base.clock import clock
 from paceline._state.replica import Replica
-from paceline._step.cursor import Cursor, Window
+from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -20,6 +20,7 @@ from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Window
 
 
 class OpenPhase:

@@ -43,7 +43,7 @@ from paceline._state.edits import Edits
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry
-from paceline._step.cursor import Cursor, Window
+from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.membership import Connect, Membership, connect
 from paceline._step.phase import OpenPhase
@@ -56,6 +56,7 @@ from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.sums import LossReport, SchedulerWatch
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 

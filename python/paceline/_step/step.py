@@ -22,11 +22,11 @@ from paceline._state.replica import Replica
 from paceline._state.savepoint import Savepoint
 from paceline._step import updates
 from paceline._step.coded import CodedExchange
-from paceline._step.cursor import Window
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
 from paceline._step.skips import SkipVote
+from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.

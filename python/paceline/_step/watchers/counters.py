@@ -19,10 +19,11 @@ from paceline._base import advice
 from paceline._base.backend import Backend, Effect, Mode
 from paceline._state import instances
 from paceline._state.replica import Replica
-from paceline._step.cursor import Cursor, Window
+from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Window
 
 _NAMED_RANGES = 5
 _LIMIT_OF_MICRO_BATCHES = (

@@ -6,9 +6,9 @@ import functools
 
 from paceline._base.backend import Backend, Effect
 from paceline._base.saving import Board
-from paceline._step.cursor import Window
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Window
 
 _TEXT = (
     "the script saves inside its loop, but the run has made some steps without the main worker. The files of those steps are missing. "

@@ -15,10 +15,10 @@ from paceline._data.generators import Generators, global_states
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Replica
-from paceline._step.cursor import Window
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Window
 
 
 class NoiseWatch(Watcher):

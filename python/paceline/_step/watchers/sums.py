@@ -22,11 +22,11 @@ from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
-from paceline._step.cursor import Window
 from paceline._step.gradients import GradientAverager
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Window
 
 _FIRST_LINES = 30  # Epochs that get a line, however short they are.
 _LINE_INTERVAL = 5.0  # Least seconds between two later lines.
