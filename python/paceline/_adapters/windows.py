@@ -42,7 +42,7 @@ class MicroBatchLoop(LoaderLoop):
         if not (setup.must_slice or setup.keeps_batches_whole) and setup.division.batch_size > 1:
             text = f"each micro-batch stays whole, because paceline.weight() counts all its tokens. {advice.SLICED_BATCHES}"
             self._report(Effect.MULTIPLE, "sliced_loss", text, setup.division.batch_size)
-        if step.window.is_audit_reading:
+        if step.window.traits.measures:
             step.weigh(tokens)
         elif step.window.assignment and any(0 < one.weight < 1 for one in step.window.iterations):
             text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"

@@ -7,6 +7,7 @@ into the indices of samples, and returns them as a `Window`. Read on in `step.py
 from __future__ import annotations
 
 import dataclasses
+import enum
 import itertools
 import math
 import time
@@ -37,13 +38,21 @@ from paceline._state.replica import Progress, Replica
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
-from paceline._step.window import Window
+from paceline._step.window import Kind, Start, Window
 from paceline.errors import NotFound
 
 _SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
-_DRY_RUN = Assignment(0, "alone", [])  # Marker: the next window is a dry run, or the step that has waited for the dry runs.
-# Marker: this worker has missed the step before a sync point. It gets a dummy window, so that its framework validates or saves.
-_SYNC = Assignment(0, "alone", [])
+
+
+class Pending(enum.Enum):
+    """A reason for a window that needs no new assignment."""
+
+    AUDIT = enum.auto()  # The next window is a dry run, or the step that has waited for the dry runs.
+    SYNC = enum.auto()  # This worker has missed the step before a sync point. It gets a dummy, so that its framework validates or saves.
+
+
+def _kind_of(assignment: Assignment) -> Kind:
+    return Kind.EXTRA if assignment.is_extra else Kind.STEP
 
 
 @dataclasses.dataclass
@@ -73,7 +82,7 @@ class Cursor:
         self.restores = 0  # Number of times that the run has replaced this worker's state.
         self.is_in_epoch = False
         self.has_had_window = False  # Whether the script has got a window in this epoch.
-        self.awaited: Assignment | None = None  # Result of `await_window`, until its window begins.
+        self.awaited: Assignment | Pending | None = None  # Result of `await_window`, until its window begins.
         self.rule = PartRule()
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
         self.audited = AuditState()
@@ -123,9 +132,9 @@ class Cursor:
                     Effect.DIFFERENCE, "random_draws", "another loader has drawn seeds, so the shuffle differs from that alone"
                 )
         while assignment := self._next_assignment(may_read=True):
-            if assignment is _DRY_RUN:
+            if assignment is Pending.AUDIT:
                 return self._next_of_audit()
-            if assignment is _SYNC:
+            if assignment is Pending.SYNC:
                 return dataclasses.replace(self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1)
             if not self._is_past_stream(assignment) and (window := self._window(assignment)):
                 return self._with_audit(window, assignment)
@@ -135,7 +144,7 @@ class Cursor:
         self.awaited = self._next_assignment(may_read=False)
         return self.awaited is not None
 
-    def _next_assignment(self, may_read: bool) -> Assignment | None:
+    def _next_assignment(self, may_read: bool) -> Assignment | Pending | None:
         """Waits for the next assignment. Returns None at the end of the epoch."""
         if awaited := self.awaited:
             self.awaited = None
@@ -143,12 +152,12 @@ class Cursor:
         # A script may count its iterations, so its dry runs go on in the next epoch if this one is short.
         is_full = self._setup.has_own_loop and self._dry_runs_in_epoch >= self._setup.epoch_steps
         if self.is_in_epoch and (self.audited.dry_runs or self.audited.waiting) and not is_full:
-            return _DRY_RUN
+            return Pending.AUDIT
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
                 self._catch_up()
             if self.is_at_sync_step:
-                return _SYNC
+                return Pending.SYNC
             sync_step = self._setup.sync_step()
             answer = self._backend.next(self.progress.epoch, self._epoch_end(), sync_step - self.progress.run_start if sync_step else 0)
             if isinstance(answer, Assignment):
@@ -238,7 +247,9 @@ class Cursor:
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
         iterations = [] if assignment.mode == "coded" else self._iterations(assignment)
-        window = Window(step, progress.epoch, step - progress.epoch_start, iterations, assignment, is_void, is_repeatable, rule=self.rule)
+        start = Start.REPEATABLE if is_repeatable else Start.VOID if is_void else Start.PINNED
+        index = step - progress.epoch_start
+        window = Window(_kind_of(assignment), step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
         window = window if iterations else self.partition(window, 0)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(window.index + 1)  # The adapters must know whether this step is the epoch's last.
@@ -299,7 +310,8 @@ class Cursor:
         assert assignment and assignment.exchange
         left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
         iterations = self._partition_iterations(left[0] if left else Part(assignment.step, 0, 0))
-        return dataclasses.replace(window, iterations=iterations, partition=number, is_partial=len(left) > 1)
+        kind = Kind.PARTIAL if len(left) > 1 else _kind_of(assignment)
+        return dataclasses.replace(window, kind=kind, iterations=iterations, partition=number)
 
     def whole_repeat(self, window: Window) -> Window:
         """Returns a window that repeats a step in which only some workers have skipped their parts.
@@ -317,7 +329,7 @@ class Cursor:
                 report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
         iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
         iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
-        return dataclasses.replace(window, iterations=iterations, is_whole_repeat=True, task=None)
+        return dataclasses.replace(window, kind=Kind.WHOLE_REPEAT, iterations=iterations, task=None)
 
     def dummy_window(self, iterations: int = 0) -> Window:
         division, cutter = self._setup.division, self._setup.cutter
@@ -329,7 +341,7 @@ class Cursor:
             batch = batch[: cutter.limit]
         iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
         self.has_had_window = True
-        return Window(self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)], None)
+        return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)])
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
@@ -443,7 +455,7 @@ class Cursor:
             return window
         for task in audit.tasks:
             if iterations := self._reading_iterations(task, batches):
-                return dataclasses.replace(window, iterations=iterations, task=task)
+                return dataclasses.replace(window, kind=Kind.READING, iterations=iterations, task=task)
         return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
 
     def _begin_background_audit(self, audit: Audit) -> None:
@@ -470,10 +482,11 @@ class Cursor:
             self.audited = AuditState(audit.number, candidates, self.rule.multiple)
 
     def _queue_dry_runs(self, audit: Audit) -> None:
+        kind = Kind.DRY_RUN if audit.number else Kind.CALIBRATION
         for task in audit.tasks:
             batches = self._audited_batches()
             if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
-                window = Window(0, 0, 0, iterations, None, rule=self.rule, audit=audit, task=task, audited_batches=len(batches))
+                window = Window(kind, 0, 0, 0, iterations, rule=self.rule, audit=audit, task=task, audited_batches=len(batches))
                 self.audited.dry_runs.append(window)
 
     def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:

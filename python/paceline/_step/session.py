@@ -56,7 +56,7 @@ from paceline._step.watchers.counters import CounterWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.sums import LossReport, SchedulerWatch
 from paceline._step.watchers.watcher import Watcher
-from paceline._step.window import Window
+from paceline._step.window import Kind, Window
 from paceline.errors import InvalidArgument
 
 
@@ -299,7 +299,7 @@ class Session:
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.window and self.window.is_audit_reading and not self.window.is_calibration:
+        if self.window and self.window.kind in (Kind.READING, Kind.DRY_RUN):
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 
@@ -381,7 +381,7 @@ class Session:
         If the script has not begun to train the open window, `next_window` returns that one again.
         """
         self._join()
-        if self.step and (self.step.window.assignment or self.step.window.is_dry_run) and not self.step.has_trained:
+        if self.step and self.step.window.kind not in (Kind.DUMMY, Kind.PROBE) and not self.step.has_trained:
             self._pause(self.step, self.step.window)
         self.end_window()
         return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
@@ -402,7 +402,7 @@ class Session:
         for schedule in schedules:
             schedule.begin_probe()
         self._pause(step, step.window)
-        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), is_probe=True)))
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.PROBE)))
 
     def _pause(self, step: Step, following: Window) -> None:
         for watcher in self._watchers:

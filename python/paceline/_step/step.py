@@ -26,7 +26,7 @@ from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
 from paceline._step.skips import SkipVote
-from paceline._step.window import Window
+from paceline._step.window import Kind, Start, Window
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
@@ -56,7 +56,7 @@ class Step:
         self._iteration: Iteration | None = None
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
         self._held_updates = 0  # Optimizer calls in iterations that must not update.
-        self._is_pinned = not window.is_repeatable
+        self._is_pinned = window.start is not Start.REPEATABLE
         self._was_void: bool | None = None  # Outcome of a step that has ended.
         self._exchange = window.assignment.exchange if window.assignment else None
         self._has_gradient = window.trains or self._exchange is not None
@@ -87,7 +87,7 @@ class Step:
     @property
     def may_commit(self) -> bool:
         """Whether the present iteration may move the replica."""
-        return self.window.assignment is not None and self.allows_update and not self.window.is_partial and not self.is_aborted
+        return self.window.traits.commits and self.allows_update and not self.is_aborted
 
     @property
     def counts(self) -> bool:
@@ -102,7 +102,7 @@ class Step:
     @property
     def needs_earlier_gradients(self) -> bool:
         """Whether an abort would drop gradients that the script has kept."""
-        return self.window.is_repeatable and self._gradients.adds_to_earlier_step
+        return self.window.start is Start.REPEATABLE and self._gradients.adds_to_earlier_step
 
     @property
     def allows_update(self) -> bool:
@@ -120,8 +120,8 @@ class Step:
         window = self.window
         self.has_updated, self._iteration = False, None
         screen = window.assignment.screen if window.assignment and self._has_gradient else None
-        self._gradients.begin(self._code or self._exchange, window.is_void, screen, window.assignment)
-        self._gradients.is_audit_only = window.is_audit_reading
+        self._gradients.begin(self._code or self._exchange, window.start is Start.VOID, screen, window.assignment)
+        self._gradients.is_audit_only = window.traits.measures
         self._gradients.on_gradient = window.assignment.on_gradient if window.assignment and self._has_gradient else None
         if self._exchange and not self._code:
             lacks_update = self._replica.progress.open_steps > 0
@@ -199,11 +199,11 @@ class Step:
         """
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.window.is_dry_run or self.window.is_probe)  # Both imitate a step.
+        return self.ends_window and (self.may_commit or self.window.traits.imitates)
 
     def may_update(self, optimizer: Optimizer) -> bool:
         """Completes the gradients, and says whether the optimizer applies them."""
-        if self.window.assignment:
+        if self.window.traits.assigned:
             self._complete_gradients()
         if not self.may_commit:
             return False
@@ -281,7 +281,7 @@ class Step:
             for schedule in self._replica.schedules:
                 schedule.note_update(counts)
         progress.calls += counts
-        self.has_updated |= was_allowed or self.window.assignment is None
+        self.has_updated |= was_allowed or not self.window.traits.assigned
 
     def count_scaler_update(self) -> None:
         self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
@@ -293,7 +293,7 @@ class Step:
         window, gradients = self.window, self._gradients
         if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
             gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
-            if not gradients.backward_passes and not window.is_whole_repeat:
+            if not gradients.backward_passes and window.kind is not Kind.WHOLE_REPEAT:
                 gradients.weight = 1.0
         if gradients.is_pending:
             gradients.average()
@@ -306,7 +306,7 @@ class Step:
         if self.counts:
             self._move_position(is_void)
         record(self, is_void)
-        if window.assignment and not window.is_partial:
+        if window.traits.commits:
             self._tell_run()
         gradients.begin(None)
 

@@ -164,7 +164,7 @@ class Recorder:
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
-        self._weight = _Weight(0 if step.window.is_audit_reading else self._session.setup.division.samples_of(one))
+        self._weight = _Weight(0 if step.window.traits.measures else self._session.setup.division.samples_of(one))
         if step.window.assignment:
             self._samples += self._weight.samples
 

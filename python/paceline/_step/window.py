@@ -3,14 +3,64 @@
 from __future__ import annotations
 
 import dataclasses
+import enum
 import functools
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from paceline._base.backend import Assignment, Audit, AuditTask, Part, PartRule
 from paceline._data.division import Iteration
 from paceline._data.stream import Stream
 from paceline._step.setup import Setup
+
+
+class Kind(enum.Enum):
+    """The purpose of a window. `_TRAITS` says what each kind does."""
+
+    STEP = enum.auto()  # This worker's part of a step, which may be empty. Under a code, it is the step's last window.
+    WHOLE_REPEAT = enum.auto()  # The repeat of a step in which only some workers have skipped their parts.
+    EXTRA = enum.auto()  # An additional update, with samples that a lost worker has left.
+    PARTIAL = enum.auto()  # A partition under a code. More windows of the same step follow.
+    READING = enum.auto()  # An audit's task, inside a step in which this worker has no part.
+    DRY_RUN = enum.auto()  # An audit's task outside the steps.
+    CALIBRATION = enum.auto()  # A dry run that runs like a real window, and measures only its time.
+    PROBE = enum.auto()  # A dummy that shows whether the script calls its scheduler in each step.
+    DUMMY = enum.auto()  # Batches for a script that expects some, although the run has no samples for it.
+
+
+class Traits(NamedTuple):
+    """What a kind of window does, unless its step is void."""
+
+    assigned: bool  # It has an `assignment`, and takes part in the exchange if its step has one.
+    trains: bool  # Its samples go into the model.
+    commits: bool  # It ends its step, and the optimizer may update. Any other window rolls back.
+    counts: bool  # Its commit moves the step count and the schedulers.
+    measures: bool  # It has a `task`, and sends the run a sketch or a time.
+    imitates: bool  # `should_step()` says yes, although the update is held.
+
+
+# fmt: off
+_TRAITS = {
+    #                         assigned  trains  commits  counts  measures  imitates
+    Kind.STEP:         Traits(True,     True,   True,    True,   False,    False),
+    Kind.WHOLE_REPEAT: Traits(True,     True,   True,    True,   False,    False),
+    Kind.EXTRA:        Traits(True,     True,   True,    False,  False,    False),
+    Kind.PARTIAL:      Traits(True,     True,   False,   False,  False,    False),
+    Kind.READING:      Traits(True,     False,  True,    True,   True,     False),
+    Kind.DRY_RUN:      Traits(False,    False,  False,   False,  True,     True),
+    Kind.CALIBRATION:  Traits(False,    False,  False,   False,  True,     True),
+    Kind.PROBE:        Traits(False,    False,  False,   False,  False,    True),
+    Kind.DUMMY:        Traits(False,    False,  False,   False,  False,    False),
+}
+# fmt: on
+
+
+class Start(enum.Enum):
+    """The state of a step before its first iteration."""
+
+    REPEATABLE = enum.auto()  # It can abort until its first update.
+    PINNED = enum.auto()  # It cannot abort.
+    VOID = enum.auto()  # It cannot abort, and an exchange has failed already.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -27,50 +77,47 @@ class Window:
         The step's epoch, and its index there.
     iterations
         One iteration or more.
-    assignment
-        The run's assignment, or None in a dummy window, which changes nothing.
+    assignment, task
+        The run's assignment, and the audit's task. The kind's `Traits` say which of them the window has.
     """
 
+    kind: Kind
     step: int
     epoch: int
     index: int
     iterations: list[Iteration]
-    assignment: Assignment | None
-    is_void: bool = False  # Whether an exchange has failed before the first iteration.
-    is_repeatable: bool = False  # Whether the step can abort until its first update.
+    assignment: Assignment | None = None
+    start: Start = Start.PINNED
     partition: int = 0
-    is_partial: bool = False  # Whether more windows of the same step follow.
-    is_whole_repeat: bool = False  # Whether it repeats a step in which only some workers have skipped their parts.
     rule: PartRule = PartRule()
     audit: Audit = Audit()
-    task: AuditTask | None = None  # The audit's task that this window answers.
-    is_probe: bool = False  # Whether it is the dummy window of `Session._probe_schedulers`.
+    task: AuditTask | None = None
     audited_batches: int = 0  # Batches in the window of a dry run.
 
-    @property
-    def is_audit_reading(self) -> bool:
-        """Whether it computes a gradient that only an audit uses. Its iterations have weights, but the run does not train on them."""
-        return self.task is not None
+    def __post_init__(self) -> None:
+        assert self.traits.assigned == (self.assignment is not None)
+        assert self.traits.measures == (self.task is not None)
 
-    @property
-    def is_dry_run(self) -> bool:
-        """Whether it is an audit-only forward and backward pass that belongs to no training step. It changes nothing."""
-        return self.is_audit_reading and self.assignment is None
-
-    @property
-    def is_calibration(self) -> bool:
-        """Whether it is a dry run that runs like a real window, and measures only its time."""
-        return self.is_dry_run and not self.audit.number
+    @functools.cached_property
+    def traits(self) -> Traits:
+        return _TRAITS[self.kind]
 
     @property
     def trains(self) -> bool:
-        """Whether its samples go into the model."""
-        return self.assignment is not None and self.weight > 0 and not self.is_audit_reading
+        """Whether it has samples that go into the model."""
+        return self.traits.trains and self.weight > 0
 
     @property
     def counts(self) -> bool:
-        """Whether its commit moves the step count and the schedulers. Dummy and extra windows and a code's earlier partitions do not."""
-        return self.assignment is not None and not self.assignment.is_extra and not self.is_partial
+        return self.traits.counts
+
+    @property
+    def is_partial(self) -> bool:
+        return self.kind is Kind.PARTIAL
+
+    @property
+    def is_dry_run(self) -> bool:
+        return self.kind in (Kind.DRY_RUN, Kind.CALIBRATION)
 
     @functools.cached_property
     def weight(self) -> float:

@@ -32,6 +32,7 @@ from paceline._step.watchers import rounding
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.sketch import sketch
 from paceline._step.watchers.watcher import Watcher
+from paceline._step.window import Kind
 
 _MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
@@ -194,7 +195,7 @@ class Auditor(Watcher):
         if self._stash:
             self._stash.is_updating = False
         self._updated.add(optimizer)
-        if step.ends_window and step.window.is_audit_reading and self._updated.issuperset(self._replica.optimizers):
+        if step.ends_window and step.window.traits.measures and self._updated.issuperset(self._replica.optimizers):
             self._send(step)
 
     def end_iteration(self, step: Step) -> None:
@@ -216,8 +217,8 @@ class Auditor(Watcher):
         if window.audit.number and window.assignment and self._setup.has_own_loop:
             self._stash = self._stash or WeightStash(self._replica.model)
             self._stash.rewind()
-        if window.is_audit_reading:
-            if not window.is_calibration:
+        if window.traits.measures:
+            if window.kind is not Kind.CALIBRATION:
                 self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
                 self._gradients.on_backward = self._reading.after_backward
             self._began = self._script_seconds()

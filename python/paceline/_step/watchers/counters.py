@@ -23,7 +23,7 @@ from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
-from paceline._step.window import Window
+from paceline._step.window import Kind, Window
 
 _NAMED_RANGES = 5
 _LIMIT_OF_MICRO_BATCHES = (
@@ -195,7 +195,7 @@ class CounterWatch(Watcher):
             if self._aborted[0] == step.window.step and self._aborted[1] != self._settings:
                 self._dependencies.add(_SETTINGS)
             self._aborted = None
-        if not step.window.is_audit_reading:  # An audit swaps the weights.
+        if not step.window.traits.measures:  # An audit swaps the weights.
             self._writes.expected = self._replica.model.sample(2)
         self._settings = self._read_settings()
 
@@ -233,7 +233,7 @@ class CounterWatch(Watcher):
             self._shift(Shift.EXTRA if self._setup.division.keeps_iterations else Shift.MICRO_BATCHES)
         self._deviation.keeps_growing |= window.trains and self._deviation.extra > earlier_extra
         # An audit uses the main worker's gradient as its reference, so that gradient counts too.
-        if window.trains or (window.is_audit_reading and self._setup.settings.is_main_now):
+        if window.trains or (window.traits.measures and self._setup.settings.is_main_now):
             self._note_contribution()
 
     def after_window(self, step: Step) -> None:
@@ -330,8 +330,8 @@ class CounterWatch(Watcher):
         so it counts as extra iterations.
         """
         self._has_made_dry_run = True
-        self._calibrations += window.is_calibration and window.task is not None and window.task.number == 0
-        if window.is_calibration and (self._calibrations > 1 or self._last_mode):
+        self._calibrations += window.kind is Kind.CALIBRATION and window.task is not None and window.task.number == 0
+        if window.kind is Kind.CALIBRATION and (self._calibrations > 1 or self._last_mode):
             self._dry_runs = 0
             self._shift(Shift.EXTRA)
         else:
@@ -420,8 +420,8 @@ class SkipWatch(Watcher):
     def after_window(self, step: Step) -> None:
         if step.window.assignment is None:
             return
-        self._skips_by_size |= step.window.is_whole_repeat and self._skipped_part and not step.has_skipped
-        self._skipped_part = step.has_skipped and not step.window.is_whole_repeat and step.window.trains
+        self._skips_by_size |= step.window.kind is Kind.WHOLE_REPEAT and self._skipped_part and not step.has_skipped
+        self._skipped_part = step.has_skipped and step.window.kind is not Kind.WHOLE_REPEAT and step.window.trains
         self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.window.iterations[0].weight < 1
         if self._skips_by_size and self._has_lost_batch:
             text = "all workers have skipped their parts of a batch that the script alone may have trained"

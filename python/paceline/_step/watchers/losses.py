@@ -102,7 +102,7 @@ class LossWeigher(Watcher):
                 inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
         node: Any = loss.grad_fn
         if node:
-            is_compiled = self._step.window.is_audit_reading and _compat.is_in_compiled_function()
+            is_compiled = self._step.window.traits.measures and _compat.is_in_compiled_function()
             node.metadata[_CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled)
             self._has_terms = True
 
