@@ -1,0 +1,65 @@
+"""Finds state outside the replica. It follows one worker's iterations, so a `Shift` may change it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import torch
+
+from paceline._state import instances
+from paceline._state.replica import Replica
+from paceline._step.setup import Setup
+from paceline._step.watchers.shifts import Shift
+from paceline._step.window import Window
+
+
+class PrivateState:
+    """Watches copies of the weights, and writes outside `optimizer.step()`. `signs` lists the cases."""
+
+    def __init__(self, setup: Setup, replica: Replica) -> None:
+        self._setup, self._replica = setup, replica
+        self._copies: list[object] | None = None  # Result of `_sample_copies` at the first window.
+        self._expected: list[torch.Tensor] = []  # Result of `FlatModel.sample(2)`, for the next `compare_weights`.
+        self._differs: dict[torch.device, torch.Tensor] = {}  # These flags stay on their devices, so that no step waits.
+
+    def begin_window(self, weights: list[torch.Tensor]) -> None:
+        if self._copies is None:
+            self._copies = self._sample_copies()
+        # Without a loader the window begins inside optimizer.step(), so a wrapper's write is still to come.
+        self._expected = [] if self._setup.order else weights
+
+    def after_update(self, window: Window) -> None:
+        if not window.traits.measures:  # An audit swaps the weights.
+            self._expected = self._replica.model.sample(2)
+
+    def compare_weights(self) -> None:
+        """Notices weights that change outside `optimizer.step()`. A wrapper such as Lookahead changes them from a state of its own."""
+        if self._expected:
+            for old, new in zip(self._expected, self._replica.model.sample(2)):
+                self._differs[old.device] = (old.nan_to_num() != new.to(old).nan_to_num()).any() | self._differs.get(old.device, False)
+        self._expected = []
+
+    def signs(self, cause: Shift) -> Iterator[tuple[str, str]]:
+        """Yields the kind and the text of each finding. A copy that stays the same, such as a teacher, does no harm."""
+        replica, has_skipped, may_hold_weights = self._replica, cause is Shift.SKIP, self._replica.averages.may_hold_weights
+        holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
+        has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
+        if has_moved or replica.averages.private_matrices(holders, replica.model.modules):
+            text = "a callback, the module or the trainer holds other weights. If they are an average, call paceline.register_average(ema)"
+            yield "averaged_weights", text
+        if cause is Shift.MICRO_BATCHES:
+            return
+        hides_weights = any(may_hold_weights(one, ignored=("state", "param_groups")) for one in replica.unknown_optimizers)
+        if replica.unknown_wrappers or (has_skipped and hides_weights):
+            text = "the optimizer may have state that does not travel. Use one without a wrapper, which keeps its tensors in self.state"
+            yield "optimizer_state", text
+        if any(self._differs.values()):
+            text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state does not travel"
+            yield "optimizer_state", text
+        if any(map(instances.has_missed, replica.optimizers)):
+            text = "the run may have missed a scheduler, a scaler or an average. Import paceline before you make the optimizer"
+            yield "late_import", text
+
+    def _sample_copies(self) -> list[object]:
+        averages, owners = self._replica.averages, [self._setup.hook_owner, *self._setup.callbacks()]
+        return averages.sample_copies(averages.private_matrices(owners, self._replica.model.modules))
