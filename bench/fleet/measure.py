@@ -62,8 +62,7 @@ def entry_of(report: dict) -> dict:
         "loss": round(report["loss"], 4),
     }
     if summary := report.get("summary"):
-        has_merged = any(difference["kind"] == "local_steps" for difference in summary["differences"])
-        entry["mode"] = "merged" if has_merged else summary["mode"] or summary["policy"].partition(":")[0]
+        entry["mode"] = summary["mode"] or summary["policy"].partition(":")[0]
         entry["verdict"] = summary["verdict"]
         entry["claimed_speedup"] = summary["speedup"] and round(summary["speedup"], 2)
     return entry

@@ -137,7 +137,7 @@ def measure(tool: str, name: str, megabits: int, folder: pathlib.Path, stop: int
     with live.hosts(2, megabits) as hosts:
         if tool == "ddp":
             return live.train_plain(script, hosts, folder)
-        [result] = live.train([live.Run(script, list(map(live.Machine, hosts)))], keep_in=folder)
+        [result] = live.train([live.Run(script, [live.Machine(hosts[0], ["--merge"]), live.Machine(hosts[1])])], keep_in=folder)
     print(f"{name} at {megabits} Mbit/s: {result['summary']['reason']}", file=sys.stderr)
     # The metrics have one line a second, so this step is an upper bound.
     lines = map(json.loads, (folder / "0/runs/latest/metrics.jsonl").read_text().splitlines())

@@ -117,17 +117,17 @@ void each_key(C& config, const Visit& visit) {
             "`auto`: the run chooses."},
         sync.split_batches);
   visit(Key{"sync.local_steps",
-            "Lockstep: steps between two merges. 1: exact steps. `auto`: the run chooses.",
+            "Lockstep: steps between two merges. 1: exact steps. `auto`: see `--merge`.",
             {1, 1e6}},
         sync.local_steps);
   visit(Key{"sync.compression",
             "Lockstep. `float32` and `bf16` lose nothing. "
-            "`sparse` merges in as few bits as the link needs. Not set: the run chooses."},
+            "`sparse` merges in as few bits as the link needs. `--merge` sets it."},
         sync.compression);
   visit(Key{"sync.take_over",
             "Lockstep: other workers take the part of a late one. `false`: they wait for it."},
         sync.take_over);
-  visit(Key{"sync.exact", "Lockstep: no merges."}, sync.exact);
+  visit(Key{"sync.exact", "Lockstep: no small errors for speed."}, sync.exact);
   visit(Key{"sync.exchange",
             "Lockstep: the route of exact gradients. `collective`: NCCL or Gloo, without "
             "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},

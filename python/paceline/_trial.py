@@ -248,11 +248,10 @@ def _ways(case: Case, program: str, with_ddp: bool) -> dict[str, list[list[str]]
 def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool, str]:
     """Right weights alone prove little, because the run survives a failure by another route or with one worker."""
     summary = result["summary"]
-    may_choose = case == DEFAULTS  # The run may then merge, or let a worker sit out.
-    has_merged = any(difference["kind"] == "local_steps" for difference in summary["differences"])
+    may_choose = case == DEFAULTS  # The run may then let a worker sit out.
     was_full = case == OUT_OF_MEMORY and any(failure["cause"] == "memory" for failure in summary["failures"])
     problems = {
-        "the weights differ": not has_weights and not (may_choose and has_merged),
+        "the weights differ": not has_weights,
         "an audit has failed": summary["audits"]["failed"],
         "a process has failed": len(summary["failures"]) > int(was_full),
         "a worker has not trained": not may_choose and sum(steps > 0 for steps in summary["steps"]) < 2,

@@ -106,7 +106,8 @@ def prepare(
 
         Pass a `transformers.Trainer` as the only object. The notes say what happens then.
     local_steps
-        The optimizer steps between two merges, or `"auto"`. With 1, every step is exact. The default is that of `paceline run`.
+        The optimizer steps between two merges. With 1, every step is exact. With `"auto"`, the run merges only under `--merge`.
+        The default is that of `paceline run`.
     split_batches
         True: the workers divide each batch. False: each batch stays whole, so lockstep needs gradient accumulation to share a step.
         The default is that of `paceline run`.

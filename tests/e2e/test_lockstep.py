@@ -60,6 +60,20 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert "new optimizer" not in again.stderr + resumed.stderr
 
 
+@pytest.mark.full
+def test_a_resume_may_add_merges(tmp_path):
+    (tmp_path / "train.py").write_text(SCRIPT.replace('14: "coordinator", ', ""))
+    summary = tmp_path / "runs/latest/summary.json"
+    stopped = run_script("train.py", options=["-np", 2, "--split-batches", "on", *NO_TAKEOVER], cwd=tmp_path)
+    first = json.loads(summary.read_text())
+    assert stopped.returncode == 130 and first["mode"] == "exact", stopped.stderr
+    epochs = first["batches"] // 10 + 4
+    resumed = run_script("train.py", options=["--resume", "latest", "--merge"], cwd=tmp_path, EPOCHS=str(epochs))
+    assert resumed.returncode == 0, resumed.stderr
+    second = json.loads(summary.read_text())
+    assert (second["mode"], second["verdict"], second["batches"]) == ("local", "different", 10 * epochs)
+
+
 # From step 15 on, the loss is a mean of nothing. The model has a mask, which is no sign of divergence.
 DIVERGES = """
 import sys, torch, paceline

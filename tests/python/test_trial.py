@@ -45,7 +45,7 @@ def result(change=1.0, step=0.1, has_recovered=True, **facts):
         (OUT_OF_MEMORY, result(failures=[FULL], has_recovered=False), "WRONG: the worker has not come back"),
         (DEFAULTS, result(steps=[20, 0]), "| 9 all-reduces"),
         (DEFAULTS, result(1.01), "WRONG: the weights differ"),
-        (DEFAULTS, result(1.01, differences=[MERGED]), "| 9 all-reduces"),
+        (DEFAULTS, result(1.01, differences=[MERGED]), "WRONG: the weights differ"),
     ],
 )
 def test_the_row_of_paceline_names_its_fault(monkeypatch, case, ours, text):

@@ -36,7 +36,8 @@ namespace lockstep {
 //       workers that train or replay a step get the same tallies of its votes. Without a fault, the
 //       main script validates the run's replica at each sync point.
 //  (14) An exact replica has the weights of the script alone. Only a merge, or a step that cannot
-//       be repeated, makes a replica inexact.
+//       be repeated, makes a replica inexact. A run merges only on request, and then exchanges
+//       no gradients.
 //  (15) The run is hardly slower than its main worker alone. Only a FleetCheck tests this.
 //  (16) See the RollbackChecker.
 Outcome run(const Setup& setup, const SimOptions& options = {});

@@ -11,10 +11,7 @@ namespace {
 
 using protocol::Mode;
 
-constexpr double kNewShares = 1.03;  // Least speed-up for changing the shares.
-// Least speed of merging, relative to exact steps that beat one worker, and else to one worker.
-constexpr double kMergingOverExact = 1.4;
-constexpr double kMergingOverAlone = 1.2;
+constexpr double kNewShares = 1.03;   // Least speed-up for changing the shares.
 constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
 // Penalty on the number of workers, because each further one may stall, and needs audits. A plan
 // with twice as many workers must be 4 % faster.
@@ -59,53 +56,17 @@ Candidates helpful_workers(const Estimator& estimator) {
 std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   const Candidates all = helpful_workers(estimator);
   const std::size_t fewest = estimator.situation.user.is_forced() ? all.size() : 2;
+  const Mode mode = estimator.situation.user.asks_for_merges() ? Mode::Local : Mode::Exact;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
     // Each estimate looks at all its workers, so a large run tries only some of the large counts.
     const bool is_tried = count <= kTriedCounts || count == current.shares.size() ||
                           (all.size() - count) % (1 + all.size() / kTriedCounts) == 0;
     if (!is_tried) continue;
-    for (const Mode mode : {Mode::Exact, Mode::Local}) {
-      for (Plan& plan : CostModel::of(mode, estimator)->plans(std::span(all).first(count))) {
-        plans.push_back(std::move(plan));
-      }
-    }
+    for (Plan& plan : CostModel::of(mode, estimator)->plans(std::span(all).first(count)))
+      plans.push_back(std::move(plan));
   }
   return plans;
-}
-
-// Merges learn less from each step than exact steps do, and the run cannot measure how much less.
-// So this drops the merging plans unless they are much faster.
-void drop_needless_merges(const Estimator& estimator, const Plan& current,
-                          std::vector<Plan>& plans) {
-  if (estimator.situation.asks_for_merges()) return;
-  const auto speed = [&](const Plan& plan) {
-    return CostModel::of(plan.mode, estimator)->speed(plan);
-  };
-  double least = 0;
-  for (const Plan& plan : plans) {
-    if (plan.is_lossy()) continue;
-    const bool beats_one = plan.shares.size() > 1 && speed(plan) > 1;
-    least = std::max(least, (beats_one ? kMergingOverExact : kMergingOverAlone) * speed(plan));
-  }
-  if (current.is_lossy()) least /= kNewWorkers;
-  std::erase_if(plans, [&](const Plan& plan) { return plan.is_lossy() && speed(plan) < least; });
-}
-
-// Returns true if it is too early to change to a lossy plan. One lossy step makes the result
-// inexact for good, so a short disturbance of the network must not cause it. A run with exact steps
-// keeps them for a while. Any other run needs a second measurement that finds a link slow.
-bool lacks_evidence(const Estimator& estimator, const Plan& plan, const Plan& current) {
-  const Situation& situation = estimator.situation;
-  if (!situation.needs_evidence || !plan.is_lossy() || current.is_lossy() ||
-      situation.asks_for_merges())
-    return false;
-  const auto is_confirmed = [](const Candidate& worker) {
-    return worker.is_remote && worker.link.evidence == Link::Evidence::Measurements;
-  };
-  if (current.shares.size() > 1) return true;
-  return !situation.user.is_forced() && estimator.is_remote(plan) &&
-         std::ranges::none_of(estimator.all, is_confirmed);
 }
 
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
@@ -123,16 +84,8 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     return loss <= kTrialShare * estimator.situation.credit;
   };
   const bool is_measuring = has_newcomer(current) && std::ranges::any_of(plans, is_cheap_trial);
-  if (is_measuring)
-    std::erase_if(plans, [&](const Plan& plan) { return plan.mode != current.mode; });
-  // A plan without steps is a broadcast: a lossy merge that has prepared the workers for merging.
-  // The run is inexact already, so only merging plans are considered now.
-  const bool has_broadcast = current.steps == 0;
-  if (has_broadcast) std::erase_if(plans, [](const Plan& plan) { return !merges(plan.mode); });
-  if (alone && (plans.empty() || !(is_forced || is_measuring || has_broadcast)))
-    plans.insert(plans.begin(), *alone);
+  if (alone && (plans.empty() || !(is_forced || is_measuring))) plans.insert(plans.begin(), *alone);
   if (plans.empty()) return std::nullopt;
-  drop_needless_merges(estimator, current, plans);
 
   const auto merit = [&](const Plan& plan) {
     const double score = CostModel::of(plan.mode, estimator)->score(plan);
@@ -142,18 +95,6 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     return score / crowding * (stays ? kNewWorkers : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
-  const bool is_provisional = lacks_evidence(estimator, best, current);
-  if (is_provisional) {
-    struct Rank {
-      bool is_exact, needs_no_barrier;
-      double merit;
-      auto operator<=>(const Rank&) const = default;
-    };
-    best = std::ranges::max(plans, {}, [&](const Plan& plan) {
-      return Rank{!plan.is_lossy(), plan.continues(current), merit(plan)};
-    });
-    if (best.mode == Mode::Alone) best.steps = 1;
-  }
   const auto model = CostModel::of(best.mode, estimator);
   const std::optional<Plan> kept = best.continues(current) ? model->renew(current) : std::nullopt;
   // A disturbance has made merges rarer, and the run can now merge after every step again.
@@ -163,8 +104,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   if (kept && !resumes_every_step &&
       model->score(best) < (kNewShares + noise / 2) * model->score(*kept))
     best = *kept;
-  best.is_provisional = is_provisional;
-  best.is_trial = is_provisional && best.mode == Mode::Alone;
+  best.is_trial = false;
   if (has_newcomer(best)) model->begin_trial(best);
   return timed(estimator, std::move(best));
 }
@@ -244,6 +184,29 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
   const auto count = std::ranges::count_if(candidates, trains);
   PACELINE_CHECK(count > 0 && count == std::ssize(plan->shares), "a plan consists of candidates");
   return plan;
+}
+
+std::optional<double> gain_of_merging(Situation situation, std::span<const Candidate> candidates,
+                                      const Plan& current) {
+  // Merges learn less from each step, so they must be much faster.
+  constexpr double kLeastOverExact = 1.4;
+  constexpr double kLeastGain = 1.2;
+  if (!situation.user.could_merge() || !seconds_alone(situation, candidates)) return std::nullopt;
+  // The estimate describes a run that has finished its transfers and trials.
+  Candidates workers(candidates.begin(), candidates.end());
+  for (Candidate& worker : workers) {
+    worker.has_weights = true;
+    worker.is_on_trial = false;
+  }
+  situation.user.compression = Compression::Sparse;
+  const Estimator estimator(situation, workers);
+  const std::optional<Plan> merging = best_plan(estimator, {});
+  if (!merging || !merges(merging->mode) || !estimator.is_remote(*merging)) return std::nullopt;
+  const Plan exact = timed(estimator, {.mode = Mode::Exact, .shares = merging->shares});
+  const bool is_link_slow = exact.step_seconds >= kLeastOverExact * merging->step_seconds;
+  const bool learns_sooner = CostModel::of(Mode::Local, estimator)->score(*merging) > 1;
+  const double gain = current.step_seconds / merging->step_seconds;
+  return is_link_slow && learns_sooner && gain >= kLeastGain ? std::optional(gain) : std::nullopt;
 }
 
 std::string explain(const Situation& situation, std::span<const Candidate> candidates,

@@ -4,16 +4,21 @@
 
 #include "paceline/lockstep/planner/situation.h"
 
-// This file chooses how a script trains: with which workers, in which mode, and with which shares.
+// This file chooses how a script trains: with which workers, shares and compression.
 //
 // Invariants: (1) a plan has a worker, and only candidates have shares; (2) without a code, its
-// shares add up to its steps' batches.
+// shares add up to its steps' batches; (3) several workers merge if, and only if, the user asks.
 namespace paceline::core::lockstep {
 
 // Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It
 // returns null if the workers together cannot compute a batch.
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current);
+
+// Returns how many times as fast as `current` the steps would be with --merge. Returns null unless
+// the links are too slow for exact steps, and merges would clearly help.
+std::optional<double> gain_of_merging(Situation situation, std::span<const Candidate> candidates,
+                                      const Plan& current);
 
 // The text of explain() if one worker trains alone because of the network.
 inline constexpr std::string_view kNetworkObstacle =

@@ -25,6 +25,7 @@ struct Choice : ::testing::Test {
                        .has_optimizer = true});
   }
   Plan chosen(const Plan& current = {}) { return choose(situation, workers, current).value(); }
+  std::optional<double> gain() { return gain_of_merging(situation, workers, chosen()); }
   std::string reason() { return explain(situation, workers, chosen()); }
   static std::vector<std::uint64_t> shares_of(const Plan& plan) {
     std::vector<std::uint64_t> shares;
@@ -43,7 +44,8 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
   EXPECT_THAT(reason(), HasSubstr("worker 4 sits out"));
 }
 
-TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
+TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
+  situation.user.compression = Compression::Sparse;
   add(1);
   add(1, 0, 150);
   EXPECT_THAT(reason(), HasSubstr("at every step"));
@@ -55,11 +57,11 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsThenRarerMessagesAndThenOneWorker) {
   const Plan plan = chosen();
   EXPECT_EQ(plan.steps, 3U);
   workers[1].link.seconds_per_byte *= 1000;
-  EXPECT_THAT(chosen(plan).shares, ElementsAre(Pair(WorkerId{0}, 16)));
-  EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
+  EXPECT_EQ(chosen(plan).mode, Mode::Local);
 }
 
 TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
+  situation.user.compression = Compression::Sparse;
   for (const auto& [weights, step, megabits] :
        {std::tuple(26e6, 0.3, 1000), {42e6, 0.9, 1000}, {124e6, 2.5, 1000}, {42e6, 0.9, 100}}) {
     workers.clear();
@@ -72,26 +74,34 @@ TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
   }
 }
 
-TEST_F(Choice, MergingMustBeMuchFasterThanExactStepsWithTheirOverlap) {
+TEST_F(Choice, AdvisedMergesAreMuchFasterThanExactStepsWithTheirOverlap) {
   add(0.04);
   add(0.04, 0, 500);  // A gradient takes 1.7 s, beside half a step of 2 s.
   situation.float32_bytes = 100e6;
-  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_FALSE(gain());
   situation.first_share = 0.8;  // An embedding's gradient cannot overlap.
-  EXPECT_EQ(chosen().mode, Mode::Local);
+  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_GT(gain(), 1.4);
 }
 
-TEST_F(Choice, MergesFollowABroadcastEvenIfTheyNoLongerPay) {
+TEST_F(Choice, MergesAreAdvisedOnlyIfTheyArePossibleAndHelp) {
   add(1);
-  add(1, 0, 0.001);
-  EXPECT_EQ(chosen().mode, Mode::Alone);
-  EXPECT_TRUE(merges(chosen({.mode = Mode::Local, .shares = {{{0}, 16}}, .steps = 0}).mode));
+  add(1, 0, 20);
+  EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
+  EXPECT_NEAR(gain().value_or(0), 1.9, 0.1);
+  for (const UserChoices& user :
+       std::vector<UserChoices>{{.local_steps = 1}, {.is_exact = true}, {.has_sketches = true}}) {
+    situation.user = user;
+    EXPECT_FALSE(gain());
+  }
+  situation.user = {};
+  workers[1].link.seconds_per_byte *= 1000;
+  EXPECT_FALSE(gain());
 }
 
-TEST_F(Choice, AScriptThatCannotMergeTrainsAloneUnlessItsGradientsAreNarrow) {
+TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {
   add(1);
   add(1, 0, 200);
-  situation.avoids_merges = true;
   EXPECT_EQ(chosen().mode, Mode::Alone);
   situation.bf16_share = 1;
   workers[1].link.seconds_per_byte /= 2;
@@ -102,34 +112,29 @@ TEST_F(Choice, SlowCopiesFromADeviceCountAsExchange) {
   add(1);
   add(1);
   for (Candidate& worker : workers) worker.overheads[Traffic::Gradients] = 0.1;
-  situation.user.is_exact = true;
   EXPECT_THAT(reason(), HasSubstr("alone, because an exchange takes 101 ms"));
 }
 
 TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
   add(1);
-  add(1, 0, 20);
+  add(1, 0, 1000);
   workers[1].has_weights = workers[1].has_optimizer = false;
-  EXPECT_EQ(chosen().mode, Mode::Local);
-  situation.steps_left = 15;
+  EXPECT_EQ(chosen().mode, Mode::Exact);
+  situation.steps_left = 2;
   EXPECT_EQ(chosen().mode, Mode::Alone);
-  workers[1].has_base = true;
-  EXPECT_EQ(chosen().mode, Mode::Local);
 }
 
 TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
   add(1);
   add(2, 0, 10);
-  situation.user.is_exact = true;
   situation.epoch_steps = 1000;
   EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
   situation.epoch_steps = 20;
   EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{0}, 16)));
 }
 
-TEST_F(Choice, NobodyMergesIfASmallerBatchIsHardlyFaster) {
+TEST_F(Choice, AUserGetsAllWorkersEvenIfASmallerBatchIsHardlyFaster) {
   for (int i = 0; i < 4; ++i) add(1, 0.98);
-  EXPECT_FALSE(chosen().is_lossy());
   situation.user.local_steps = 1;
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_EQ(chosen().shares.size(), 4U);

@@ -9,7 +9,6 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kInexact = 0.9;     // Discount on the speed-up of an inexact plan.
 constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
 constexpr double kFarFaster = 3;
 // Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
@@ -143,16 +142,11 @@ double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) cons
 
 double CostModel::score(const Plan& plan) const {
   const double speedup = learning_speedup(plan, estimator_.alone / step_seconds(plan));
-  return after_changes(plan, speedup) * (plan.is_lossy() ? kInexact : 1);
-}
-
-double CostModel::speed(const Plan& plan) const {
-  return after_changes(plan, estimator_.alone / step_seconds(plan));
+  return after_changes(plan, speedup);
 }
 
 double CostModel::change_seconds(const Plan& plan) const {
   double copies = 0;
-  double broadcast = 0;
   double resizing = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
     // A new part size may cost a compilation. A worker whose size has changed often will probably
@@ -163,11 +157,9 @@ double CostModel::change_seconds(const Plan& plan) const {
     // A slow machine also loads a replica slowly.
     if (models > 0 && worker.time)
       resizing = std::max(resizing, worker.time->of(situation_.batch.least));
-    if (models > 0)
-      (models < 1 ? broadcast : copies) += worker.link.seconds(models * situation_.float32_bytes);
+    if (models > 0) copies += worker.link.seconds(models * situation_.float32_bytes);
   }
   copies += fetch_seconds(estimator_, plan, copies > 0);
-  if (broadcast > 0) copies += std::min(broadcast, situation_.unmerged_steps * step_seconds(plan));
   return copies + resizing + regroup_seconds(plan);
 }
 

@@ -40,7 +40,7 @@ class CostModel {
   explicit CostModel(const Estimator& estimator) : estimator_(estimator) {}
   virtual ~CostModel() = default;
 
-  // Returns the plans that the user allows for these workers, which are the first ones of `all`.
+  // Returns the plans for these workers, which are the first ones of `all`.
   virtual std::vector<Plan> plans(std::span<const Candidate> workers) const = 0;
   // Returns the plan with which the current shares could go on, if any.
   virtual std::optional<Plan> renew(Plan current) const = 0;
@@ -49,7 +49,6 @@ class CostModel {
   double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
   // Returns the expected speed-up of learning, less change_seconds().
   double score(const Plan& plan) const;
-  double speed(const Plan& plan) const;           // The same for the steps, whatever they learn.
   double change_seconds(const Plan& plan) const;  // Time for transfers, new sizes and a new group.
   // A worker that is not measured gets only as much work as it surely ends in time.
   virtual void begin_trial(Plan& plan) const;

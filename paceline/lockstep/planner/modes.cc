@@ -27,14 +27,6 @@ constexpr const char* kNoCredit =
     "together the workers might lose more time than they gain; the run will try again later, and "
     "--split-batches on makes them share now";
 
-// Whether the planner may consider lossy plans. Besides the user's consent, it needs at least one
-// measured step time, so that the run never gives up exactness because of a guess.
-bool may_be_inexact(const Situation& situation, const Candidates& all) {
-  return !situation.user.is_exact && !situation.keeps_exact && situation.user.local_steps != 1 &&
-         !situation.user.has_sketches &&
-         std::ranges::any_of(all, [](const Candidate& worker) { return worker.time.has_value(); });
-}
-
 std::string time_text(double seconds) {
   if (seconds >= 10) return cat(fixed(seconds, 0), " s");
   if (seconds >= 1) return cat(fixed(seconds, 1), " s");
@@ -98,8 +90,7 @@ class GradientModel final : public CostModel {
   }
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    auto plan =
-        situation_.asks_for_merges() ? std::nullopt : exact(workers, situation_.user.is_forced());
+    auto plan = exact(workers, situation_.user.is_forced());
     return plan ? std::vector{*plan} : std::vector<Plan>();
   }
 
@@ -182,7 +173,7 @@ class MergeModel final : public CostModel {
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     Plan plan{.mode = Mode::Local};
-    if (!is_allowed() || !split(plan, workers, situation_.user.is_forced())) return {};
+    if (!split(plan, workers, true)) return {};
     return {with_old_sizes(with_best_round(std::move(plan)))};
   }
 
@@ -214,12 +205,6 @@ class MergeModel final : public CostModel {
   }
 
  private:
-  bool is_allowed() const {
-    if (situation_.asks_for_merges())
-      return !situation_.user.is_exact && situation_.user.local_steps != 1;
-    return may_be_inexact(situation_, estimator_.all) && !situation_.avoids_merges;
-  }
-
   // Chooses the steps between two messages. It stops at the first longer round that is worse.
   Plan with_best_round(Plan plan) const {
     const bool is_given = situation_.user.local_steps > 1;
@@ -253,7 +238,7 @@ class MergeModel final : public CostModel {
   }
 
   double transfer_size(const Candidate& worker) const override {
-    return worker.has_weights ? 0 : worker.has_base ? kClosingBits / 32 : 1;
+    return worker.has_weights || worker.has_base ? 0 : 1;
   }
 
   double exchange(const Plan& plan, Encoding encoding) const {

@@ -33,11 +33,9 @@ struct Plan {
   CodeChoice code = {};              // Set if the user names a code.
   std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
   double seconds_per_bit = 0;        // Time of a merge, for each bit a weight.
-  bool is_provisional = false;       // An inexact plan seems better, but that needs more evidence.
   double exchange_seconds = 0;       // The part of `step_seconds` in which nobody computes.
   bool is_limited = false;           // The TimeBudget has refused a plan that seems better.
 
-  bool is_lossy() const { return merges(mode); }
   std::vector<WorkerId> workers() const {
     std::vector<WorkerId> found;
     for (const auto& [worker, share] : shares) found.push_back(worker);

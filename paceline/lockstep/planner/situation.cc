@@ -1,7 +1,6 @@
 #include "paceline/lockstep/planner/situation.h"
 
 #include <algorithm>
-#include <bit>
 #include <numeric>
 #include <utility>
 
@@ -50,14 +49,10 @@ void Corrections::observe(const Situation& situation, std::span<const Candidate>
   double ratio = seconds / expected;
   const bool is_short = ratio < 0.4 && compression::is_lossy(encoding.compression);
   short_exchanges_ = is_short ? short_exchanges_ + 1 : 0;
-  std::vector<double>& recent = gradients_[is_remote];
   if (!merges(mode)) {
-    remember(recent, is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+    remember(gradients_[is_remote], is_remote ? std::max(ratio, kLeastCorrection) : ratio);
   } else if (is_remote) {
     merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
-    // A run that merges no longer measures exact exchanges, whose last times may come from a
-    // passing disturbance. So it forgets those times after 256 merges, 512 merges, and so on.
-    if (++merges_seen_ >= 256 && std::has_single_bit(merges_seen_)) recent.clear();
   }
   const double usual = merges(mode) ? merges_ : gradient_ratio(is_remote);
   slowdown_ = is_remote && usual > kLeastSlowdown && seconds > kBusyHost ? usual : 1;
@@ -69,7 +64,7 @@ void Corrections::observe_collective(const Situation& situation, std::span<const
 }
 
 double Corrections::gradient_ratio(bool is_remote) const {
-  return median_or(gradients_[is_remote], is_remote ? std::max(merges_, 1.0) : 1);
+  return median_or(gradients_[is_remote], 1);
 }
 
 double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
@@ -89,19 +84,14 @@ double Corrections::own_link_seconds(const Situation& situation, std::span<const
       std::max(situation.first_share, kBucketBytes / situation.float32_bytes);
   const double hidden =
       std::min(backward / expected, 1 - std::clamp(last_bucket, kLeastCorrection, 1.0));
-  return median_or(gradients_[1], std::max(merges_, 1.0) - hidden) * expected;
+  return median_or(gradients_[1], 1 - hidden) * expected;
 }
 
 double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
                                   Encoding encoding) const {
   const double expected = exchange_seconds(situation, workers, encoding);
-  if (std::ranges::any_of(workers, &Candidate::is_remote))
-    return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
-  const double ratio = gradient_ratio(false);
-  if (ratio <= 1 || !situation.backend(workers).empty()) return ratio * expected;
-  // The exchanges take longer than the links explain. That extra delay does not shrink with
-  // compression, so it is added in full.
-  return expected + (ratio - 1) * exchange_seconds(situation, workers, situation.lossless());
+  if (std::ranges::none_of(workers, &Candidate::is_remote)) return expected;
+  return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
 }
 
 std::string Situation::backend(std::span<const Candidate> workers) const {

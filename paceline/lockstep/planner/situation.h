@@ -17,11 +17,11 @@ inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for ea
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
-  enum class Evidence : std::uint8_t { OneMeasurement, Measurements, Exchanges };
+  enum class Source : std::uint8_t { Probes, Exchanges };
 
   double round_trip = 2e-4;  // seconds
   double seconds_per_byte = 1e-9;
-  Evidence evidence = Evidence::Measurements;
+  Source source = Source::Probes;  // of the estimate
 
   double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
 };
@@ -77,20 +77,23 @@ class Corrections {
   std::vector<double> collectives_;
   double merges_ = 1;
   double slowdown_ = 1;
-  std::uint64_t merges_seen_ = 0;
   std::uint64_t short_exchanges_ = 0;  // Lossy ones in a row.
 };
 
 struct UserChoices {
-  std::uint64_t local_steps = 0;  // With 0 the run chooses.
+  std::uint64_t local_steps = 0;  // 0: not given. 1: exact steps. More: steps between merges.
   bool must_split = false;
-  bool is_exact = false;  // The user allows no plan that changes the result.
+  bool is_exact = false;  // The user allows nothing that changes the result.
   std::optional<Compression> compression = {};
   std::string code = {};   // The gradient code, without its sketches.
   std::uint64_t seed = 1;  // Seed of the code's coefficients.
   bool has_sketches = false;
 
   bool asks_for_sparse() const { return compression == Compression::Sparse; }
+  bool could_merge() const {
+    return !is_exact && local_steps != 1 && code.empty() && !has_sketches;
+  }
+  bool asks_for_merges() const { return could_merge() && (local_steps > 1 || asks_for_sparse()); }
   bool is_forced() const { return must_split || local_steps > 0 || asks_for_sparse(); }
   bool wants_all_workers() const { return is_forced() || !code.empty(); }
 };
@@ -104,17 +107,11 @@ struct Situation {
   double buckets = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.
-  double unmerged_steps = 0;      // Steps since the last merge.
   UserChoices user = {};
   Corrections corrections = {};
-  std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
-  Backends backends = {};              // Of torch.distributed, for exact steps.
-  std::set<WorkerId> late = {};        // Workers that are expected back.
-  // Set while a straggler catches up. Its absence must not make the planner choose a lossy plan.
-  bool keeps_exact = false;
-  bool avoids_merges = false;  // It merges only if the user asks for that.
-  // Set while the run is exact, and a lossy plan has not yet seemed better for long enough.
-  bool needs_evidence = false;
+  std::vector<Machine> machines = {};     // With only the aggregators that the run may use now.
+  Backends backends = {};                 // Of torch.distributed, for exact steps.
+  std::set<WorkerId> late = {};           // Workers that are expected back.
   double credit = 0;                      // Seconds, from the TimeBudget.
   std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
   double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
@@ -125,9 +122,6 @@ struct Situation {
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
   bool is_indivisible() const { return batch.samples < 2 * batch.least; }
-  bool asks_for_merges() const {
-    return !user.has_sketches && (user.local_steps > 1 || user.asks_for_sparse());
-  }
 };
 
 // Returns the parts that both the script and the rule allow.

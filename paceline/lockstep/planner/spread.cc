@@ -43,7 +43,7 @@ std::vector<Site> sites_of(std::span<const Machine> machines, std::span<const Ca
   bool is_fresh = true;  // A machine's own figure is from the time at which it joined.
   for (const Candidate& worker : workers) {
     probed[worker.id.value] = worker.link.seconds_per_byte;
-    is_fresh = is_fresh && worker.link.evidence != Link::Evidence::Exchanges;
+    is_fresh = is_fresh && worker.link.source == Link::Source::Probes;
     if (worker.is_remote) fastest = std::min(fastest, worker.link.seconds_per_byte);
   }
   std::vector<Site> sites;

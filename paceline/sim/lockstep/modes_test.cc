@@ -88,6 +88,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
   Outcome train(Setting first, Setting second) {
     learner = {};
     settings.clear();
+    setup.run.local_steps = first.first == Mode::Local || second.first == Mode::Local ? 2 : 0;
     std::uint64_t step = 0;
     setup.run.choose = [&](const Situation& situation, auto workers, const auto&) {
       const Setting setting = step / kStepsPerSetting == 1 ? second : first;
@@ -149,7 +150,9 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
 TEST_P(Modes, NoChangeOfPlanLeadsAwayFromTheWeightsAlone) {
   for (const Setting& first : kSettings) {
     for (const Setting& second : kSettings) {
-      const bool has_code = first.first == Mode::Coded || second.first == Mode::Coded;
+      const auto has = [&](Mode mode) { return first.first == mode || second.first == mode; };
+      const bool has_code = has(Mode::Coded);
+      if (has(Mode::Local) && (has(Mode::Exact) || has_code)) continue;  // No run has both.
       if (first == second || (has_code && GetParam() > 2)) continue;  // A code has no aggregators.
       SCOPED_TRACE(cat("settings ", &first - kSettings, " and ", &second - kSettings));
       EXPECT_EQ(train(first, second).exit_code, 0);

@@ -23,6 +23,9 @@ struct Planning : ::testing::Test {
     const auto watch = [&](Time now, const core::Input&, const core::Outputs& outputs,
                            const core::RunStats&) {
       for (const core::Output& output : outputs) {
+        const auto* log = std::get_if<core::Log>(&output);
+        if (log != nullptr && log->text.find("--merge") != std::string::npos)
+          advice.push_back(log->text);
         const auto* send = std::get_if<core::Send>(&output);
         if (send == nullptr) continue;
         if (const auto* round = std::get_if<protocol::Assign>(&send->message)) {
@@ -51,20 +54,32 @@ struct Planning : ::testing::Test {
                                     .multiple = 1,
                                     .sets_seed = true}};
   std::map<Time, protocol::Assign> rounds;
+  std::vector<std::string> advice;
   Time joins{};                             // of the last host
   std::size_t transferred = 0;              // Bytes of replicas that workers have got.
   std::uint64_t first_shared = UINT64_MAX;  // counted from 1
   double probing = 0;                       // seconds
 };
 
-TEST_F(Planning, ExactStepsGiveWayToMergesWhileTheLinkIsSlow) {
-  train(0.02, {10, seconds(10), seconds(50)});
-  EXPECT_EQ(at(10).mode, Mode::Exact);
-  EXPECT_NE(at(40).encoding.compression, Compression::Float32);
-  EXPECT_EQ(at(70).encoding.compression, Compression::Float32);
+TEST_F(Planning, ARunOnASlowLinkStaysExactAndSaysOnceWhatMergesWouldGain) {
+  setup.program.can_add_dry_runs = true;
+  joins = seconds(2);
+  for (const auto& [transfer, other_step] : {std::pair(4.0, 1), {4.0, 2}, {0.4, 1}}) {
+    setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(other_step)}};
+    advice.clear();
+    setup.run.compression.reset();
+    const Outcome exact = train(transfer);
+    EXPECT_TRUE(exact.saved->is_exact);
+    setup.run.compression = Compression::Sparse;
+    const double gain = exact.seconds / train(transfer).seconds;
+    ASSERT_THAT(advice, ::testing::ElementsAre(::testing::HasSubstr("changes the result")));
+    const double promised = std::stod(advice[0].substr(advice[0].find_first_of("0123456789")));
+    EXPECT_NEAR(promised, gain, 0.1 * gain);
+  }
 }
 
 TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
+  setup.run.compression = Compression::Sparse;
   EXPECT_LT(train(2, {10, seconds(15), seconds(55)}).seconds, 128);
   EXPECT_LT(at(45).encoding.bits, at(10).encoding.bits / 3);
   EXPECT_EQ(at(45).route.workers, 2U);
@@ -72,24 +87,22 @@ TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
 }
 
 TEST_F(Planning, AMachineSitsOutWhileItsLinkIsSlow) {
-  setup.run.is_exact = true;
   EXPECT_GT(train(0.08, {10, seconds(12), seconds(50)}).steps[1], 140U);
   EXPECT_EQ(at(45).mode, Mode::Alone) << "after a last audit of the shared steps";
   EXPECT_EQ(at(100).route.workers, 2U);
 }
 
 TEST_F(Planning, ProbesCostLittleWhileAMachineSitsOut) {
-  setup.run.is_exact = true;
   EXPECT_LT(train(4).seconds, 203);
   EXPECT_LT(probing, 0.06 * 200);
 }
 
-TEST_F(Planning, OneBadMomentDoesNotCostTheExactness) {
+TEST_F(Planning, OneBadMomentCostsFewSharedStepsAndCausesNoAdvice) {
   setup.program.steps = 60;
   for (const SlowPhase moment :
        {SlowPhase{50, {}, milliseconds(700)}, SlowPhase{10, seconds(10), seconds(15)}}) {
     const Outcome outcome = train(0.02, moment);
-    EXPECT_TRUE(outcome.saved->is_exact);
+    EXPECT_THAT(advice, ::testing::IsEmpty());
     EXPECT_EQ(outcome.steps[1], moment.factor == 50 ? 57U : 60U)
         << "a slow link gets a background audit";
   }
@@ -195,6 +208,7 @@ struct Joining : Planning {
 TEST_F(Joining, EqualMachinesShareTheThirdStepWithoutAStateTransfer) {
   for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
+    if (mode == Mode::Local) setup.run.compression = Compression::Sparse;
     EXPECT_EQ(train(transfer).stats.split->mode, mode);
     EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 4U) << "merges follow a background audit";
     EXPECT_LT(transferred, 1000U);
@@ -207,6 +221,7 @@ TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
   setup.program.static_sizes = 1;
   joins = seconds(70);
   for (const double transfer : {0.3, 3.0, 30.0}) {
+    if (transfer > 1) setup.run.compression = Compression::Sparse;
     const Outcome outcome = train(transfer);
     EXPECT_THAT(outcome.stats.split->stalls, ::testing::IsEmpty());
     EXPECT_LT(longest_step(outcome, joins), 8) << transfer;

@@ -34,7 +34,7 @@ class Setup:
 
     settings: Settings
     phase: Phase = Phase()
-    local_steps: int | None = None  # None keeps the setting of `paceline run`. With 0 the run chooses.
+    local_steps: int | None = None  # None keeps the setting of `paceline run`. 0 is "auto".
     split_batches: bool | None = None
     loss_reduction: Literal["mean", "sum"] = "mean"
     after_refresh: Callable[[], object] | None = None

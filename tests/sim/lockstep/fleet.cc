@@ -85,7 +85,7 @@ double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& wo
 
 bool skips_last_audit(const Program& program, const Outcome& outcome) {
   const core::AuditStats& audits = outcome.stats.split->audits;
-  if (!audits.shared || !audits.doubt.empty() || !outcome.saved->is_exact) return false;
+  if (!audits.shared || !audits.doubt.empty()) return false;
   return audits.shared->count >
          std::max<std::uint64_t>(10, program.names_last_step ? 0 : program.steps / 5);
 }
@@ -146,11 +146,6 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   for (; workers.size() > 1; workers.pop_back())
     best = std::min(best, fixed_plan_seconds(fleet, workers));
   if (fleet.program.steps < 100 || 1.3 * best > fixed_plan_seconds(fleet, workers)) return outcome;
-  if (outcome.failure.empty() && !outcome.saved->is_exact) {
-    Setup exact = fleet;
-    exact.run.is_exact = true;
-    outcome = lockstep::run(exact, options);
-  }
   efficiencies_.push_back(outcome.failure.empty() ? best / outcome.seconds : 0);
   return outcome;
 }

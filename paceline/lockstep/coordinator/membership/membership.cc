@@ -152,8 +152,7 @@ void Membership::serve_joiner(WorkerId worker, CatchUpStep step) {
   if (step == CatchUpStep::RollCall)
     run_.out.send(worker_node(worker), protocol::RollCall{new_round(worker)});
   if (step != CatchUpStep::Arrive) return;
-  // If the run does not merge yet, the worker must count as current at once. The planner avoids
-  // merges while any worker is behind, so the merges would never begin.
+  // While one worker trains alone, the joiner misses no further merges, so it is current at once.
   using enum MemberEvent;
   roster_.apply(worker, merges(run_.progress.mode()) ? Arrive : Rejoin);
 }

@@ -72,8 +72,8 @@ void Accounting::record(const ClosedRound& closed) {
 
 // Returns the time for which the run stands still until the plan's workers have its replica.
 double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> candidates) const {
-  const auto source = std::ranges::find_if(candidates, &Candidate::has_weights);
-  if (source == candidates.end() || job_.is_at_start(run_.progress)) return 0;
+  if (std::ranges::none_of(candidates, &Candidate::has_weights) || job_.is_at_start(run_.progress))
+    return 0;
   Candidates workers(candidates.begin(), candidates.end());
   double snapshot = 0;
   for (Candidate& worker : workers) {
@@ -81,8 +81,6 @@ double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> ca
     // A straggler's return is a part of the plan's running costs, which the budget measures.
     const bool returns = job_.situation.late.contains(worker.id) && !worker.is_on_trial;
     worker.has_weights = worker.has_optimizer = returns;
-    // The base of merges travels while the others train.
-    worker.has_base |= merges(plan.mode) && replication_.joiners.can_join(worker.id, source->id);
     if (!main_time_) worker.time.reset();  // The credit lacks its steps, so only seconds count.
     if (!returns) snapshot = to_seconds(replication_.snapshots.cost());
   }
@@ -115,9 +113,8 @@ std::optional<double> Accounting::upkeep(const Plan& plan) const {
 
 bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates) const {
   if (job_.budget.is_waived() || is_main_alone(plan)) return true;
-  const bool is_new = std::ranges::any_of(plan.shares, [&](const auto& share) {
-    return !job_.plan.shares.contains(share.first) || merges(plan.mode) != merges(job_.plan.mode);
-  });
+  const bool is_new = std::ranges::any_of(
+      plan.shares, [&](const auto& share) { return !job_.plan.shares.contains(share.first); });
   TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
   if (!main_time_) return request.cost == 0 || job_.budget.allows(request);
   if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
@@ -132,8 +129,7 @@ bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates)
     request.upkeep = *seconds;
   }
   request.cost += audits_.first_cost(plan);
-  request.reserve =
-      merges(plan.mode) ? plan.step_seconds * real(plan.steps) : audits_.last_cost(plan);
+  request.reserve = audits_.last_cost(plan);
   request.gain = job_.budget.step_alone() - plan.step_seconds;
   return job_.budget.allows(request);
 }

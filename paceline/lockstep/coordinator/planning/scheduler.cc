@@ -16,8 +16,6 @@ constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
 // Time for which another mode or other workers must seem better before the plan changes. So a short
 // load peak on one host changes nothing.
 constexpr Duration kPatience = std::chrono::seconds(2);
-// Time for which an inexact plan must seem better than exact steps. It lasts five steps or more.
-constexpr double kEvidenceSeconds = 5;
 constexpr double kLongStepSeconds = 0.25;
 constexpr double kLeastStepsLeft = 200;
 
@@ -79,7 +77,7 @@ void Scheduler::blame_links(const Plan& plan) {
 void Scheduler::review_busy_links(std::span<const Candidate> workers) {
   constexpr double kProbedBytes = 64U << 10U;
   for (const Candidate& worker : workers) {
-    const bool may_be_cleared = worker.link.evidence == Link::Evidence::Exchanges &&
+    const bool may_be_cleared = worker.link.source == Link::Source::Exchanges &&
                                 workers.size() > 2 &&
                                 worker.link.seconds(kProbedBytes) < plan_.step_seconds;
     if (worker.is_remote && (may_be_cleared || situation_.corrections.suggests_faster_links()))
@@ -236,8 +234,8 @@ bool Scheduler::can_continue() {
   const bool serves_only_journal = plan_.mode == protocol::Mode::Exact && plan_.shares.size() == 1;
   if (plan && plan->continues(plan_)) {
     adopt(std::move(*plan), all);
-  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal ||
-             plan_.is_provisional || plan->is_limited || age >= kPatience) {
+  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal || plan->is_limited ||
+             age >= kPatience) {
     rounds_.drain();
   }
   return rounds_.has_room();
@@ -265,7 +263,6 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   std::optional<WorkerId> source = best != nullptr ? best->worker : std::nullopt;
   if (best == nullptr && !plan_.shares.empty()) source = replication_.transfers.nearest();
   const MergeLog& log = replication_.merge_log;
-  situation_.unmerged_steps = static_cast<double>(step - std::min(step, log.last_step()));
   std::vector<Candidate> found;
   for (const auto& [worker, member] : run_.roster.all()) {
     std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
@@ -340,7 +337,6 @@ std::optional<Plan> Scheduler::affordable_plan(std::vector<Candidate> candidates
   std::optional<Plan> plan = best_plan(candidates, current);
   if (!plan) return plan;
   plan->is_limited = false;
-  situation_.avoids_merges |= !plan->is_lossy();
   std::ranges::stable_sort(candidates, {}, [&](const Candidate& worker) {
     const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
     return std::tuple(!worker.is_main, !worker.has_weights, seconds);
@@ -361,17 +357,12 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
   accounting_.look_ahead();
   situation_.credit = job_.budget.credit();
   situation_.late = stragglers_.late();
-  situation_.keeps_exact = !run_.findings.has_merged() && !run_.roster.behind().empty();
-  situation_.avoids_merges = run_.findings.forbids_merges();
-  const double waited = to_seconds(run_.out.now() - provisional_since_.value_or(run_.out.now()));
-  situation_.needs_evidence =
-      !run_.findings.has_merged() && waited < kEvidenceSeconds * std::max(1.0, plan_.step_seconds);
   // A plan that has only served the first audit has shared no step, so its speed is unknown. The
   // planner usually prefers the current plan. It gets an empty one here, and chooses freely.
   const bool is_untried =
       plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
-  replication_.replay.expect_stragglers(candidates, situation_, current);
+  replication_.replay.expect_stragglers(candidates, current);
   std::vector<Candidate> ready(candidates.begin(), candidates.end());
   std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
   std::optional<Plan> plan = low_rank_.trial(ready);
@@ -383,7 +374,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
   if (plan && plan->mode == protocol::Mode::Alone && replication_.replay.needs_means()) {
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;
-    if (plan_.encoding.compression != Compression::Sparse) plan->encoding = plan_.encoding;
+    plan->encoding = plan_.encoding;
   }
   return plan;
 }
@@ -412,14 +403,13 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
     plan->slots.clear();
   } else if (audits_.is_due_in_background(*plan)) {
     audits_.begin_in_background(*plan, step);
-    blame_links(plan_);  // The auditors leave this plan before adopt() sees it.
     return propose(best);
   }
   return Proposal{plan, all, broadcast(*plan, best, all)};
 }
 
-// One worker has trained alone, and others have its base. So one merge of that worker by itself
-// brings them its weights, in far fewer bytes than a copy.
+// One worker has trained alone until others have joined, and they have its base. So one merge of
+// that worker by itself brings them its weights, in far fewer bytes than a copy.
 std::optional<Plan> Scheduler::broadcast(const Plan& plan, const BestReplica& best,
                                          std::span<const Candidate> all) const {
   if (!best.worker || !run_.progress.has_begun() ||
@@ -439,7 +429,8 @@ std::optional<Plan> Scheduler::broadcast(const Plan& plan, const BestReplica& be
   double one_bit = 0;  // seconds
   for (const Candidate& worker : all)
     one_bit += gains(worker) ? worker.link.seconds_per_byte * situation_.float32_bytes / 32 : 0;
-  const double bits = situation_.unmerged_steps / 2 * plan.step_seconds / one_bit;
+  const std::uint64_t unmerged = best.position.step - std::min(best.position.step, log.last_step());
+  const double bits = static_cast<double>(unmerged) / 2 * plan.step_seconds / one_bit;
   return Plan{.mode = protocol::Mode::Local,
               .shares = {{source->id, job_.script.units}},
               .steps = 0,
@@ -463,8 +454,6 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
     if (!plan_.shares.contains(worker) && !audits_.is_background()) audits_.forget(worker);
   }
   chosen_at_ = run_.out.now();
-  if (plan_.is_provisional && !provisional_since_) provisional_since_ = chosen_at_;
-  if (!plan_.is_provisional && !plan_.is_lossy()) provisional_since_.reset();
   const bool is_anybody_behind = !run_.roster.behind().empty();
   if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
   run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
@@ -475,6 +464,7 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
                !dry_runs_.is_busy(id, run_.progress.step());
       });
   if (will_last && (plan_.shares.size() > 1 || knows_all)) explain_plan(candidates);
+  if (will_last && knows_all) run_.findings.take_if_any(merge_advisor_.review(candidates));
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
   // A main script that sits out may still run its loop on dummy batches, while the others wait. An
   // Audit without tasks tells it the rule for parts, so that it can make these batches small.

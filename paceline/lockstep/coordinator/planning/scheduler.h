@@ -10,6 +10,7 @@
 #include "paceline/lockstep/coordinator/planning/code_advisor.h"
 #include "paceline/lockstep/coordinator/planning/dry_runs.h"
 #include "paceline/lockstep/coordinator/planning/low_rank.h"
+#include "paceline/lockstep/coordinator/planning/merge_advisor.h"
 #include "paceline/lockstep/coordinator/planning/speedometer.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
 
@@ -101,10 +102,10 @@ class Scheduler {
   DryRuns dry_runs_{run_, job_};
   Accounting accounting_{run_, job_, replication_, audits_};
   CodeAdvisor advisor_{run_, job_};
+  MergeAdvisor merge_advisor_{run_, job_};
   LowRank low_rank_{run_, job_};
   Speedometer speedometer_{run_.progress, run_.metrics};
   Time chosen_at_{};
-  std::optional<Time> provisional_since_;
   struct {
     Plan plan;
     std::size_t among = 0;  // Most candidates so far.

@@ -34,10 +34,10 @@ double Replication::copy_seconds(WorkerId worker) const {
                           job.situation.bytes({Compression::Sparse, kClosingBits}));
 }
 
-// A late main script must replay every step, and local steps cannot be replayed. So while the run
+// A late main script must replay every step, and local steps cannot be replayed. So if the run
 // merges, the price for the main worker is infinite, and the run waits for it.
 double Replication::price(WorkerId worker) const {
-  if (!merges(run.progress.mode())) return replay.price(worker);
+  if (!job.situation.user.asks_for_merges()) return replay.price(worker);
   return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
@@ -111,12 +111,10 @@ bool Replayer::needs_means() const {
 
 // The planner changes its workers only for a clear gain. A straggler that comes back should not
 // have to pass that test, so it counts as a member of the current plan.
-void Replayer::expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
-                                 Plan& current) const {
+void Replayer::expect_stragglers(std::span<const Candidate> candidates, Plan& current) const {
   if (!is_possible()) return;
-  situation.avoids_merges |= !run_.roster.behind().empty();
   for (const Candidate& candidate : candidates) {
-    if (!situation.late.contains(candidate.id)) continue;
+    if (!job_.situation.late.contains(candidate.id)) continue;
     current.shares.try_emplace(candidate.id, job_.script.units + 1);
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }

@@ -33,8 +33,7 @@ class Replayer {
   std::string obstacle(WorkerId worker) const;
   bool needs_means() const;  // The next round belongs into the journal.
   // Changes the planner's inputs, so that stragglers can come back.
-  void expect_stragglers(std::span<const Candidate> candidates, Situation& situation,
-                         Plan& current) const;
+  void expect_stragglers(std::span<const Candidate> candidates, Plan& current) const;
 
   void follow(WorkerId worker);
   void forget(WorkerId worker) { followers_.erase(worker); }
@@ -56,7 +55,7 @@ class Replayer {
     bool has_fetched = false;
   };
 
-  bool is_possible() const { return !merges(run_.progress.mode()); }
+  bool is_possible() const { return !job_.situation.user.asks_for_merges(); }
   double replay_seconds(WorkerId worker) const;  // of one step
   bool can_catch_up(WorkerId worker) const;
   bool prefers_replay(WorkerId worker, std::uint64_t steps) const;

@@ -51,7 +51,7 @@ void Links::slow_down(WorkerId worker, double factor) {
   if (!is_known(worker)) return;
   Known& known = known_[worker];
   known.link.seconds_per_byte = std::min(known.link.seconds_per_byte * factor, 1.0);
-  known.link.evidence = Link::Evidence::Exchanges;
+  known.link.source = Link::Source::Exchanges;
   known.last = known.link;
 }
 
@@ -107,8 +107,7 @@ bool Links::conclude(WorkerId worker, const Probing& last) {
   const double added = static_cast<double>(last.bytes - last.previous_bytes);
   const double twice = std::max((last.seconds - last.round_trip) / static_cast<double>(last.bytes),
                                 (last.seconds - last.previous_seconds) / added);
-  const Link found{last.round_trip, std::max(twice / 2, Link{}.seconds_per_byte),
-                   Link::Evidence::OneMeasurement};
+  const Link found{last.round_trip, std::max(twice / 2, Link{}.seconds_per_byte)};
   out_.log(Level::Info, cat("the link of worker ", worker, " has a round trip of ",
                             fixed(1e3 * found.round_trip, 1), " ms and carries ",
                             fixed(8e-6 / found.seconds_per_byte, 2), " Mbit/s"));

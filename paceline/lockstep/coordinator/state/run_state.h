@@ -26,11 +26,11 @@ struct Options {
   std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
   std::uint64_t seed = 1;
   std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
-  std::uint64_t local_steps = 0;  // With 0 the run chooses, and with 1 every step is exact.
+  std::uint64_t local_steps = 0;  // See UserChoices.
   bool must_split = false;        // The run splits batches even if one worker alone is faster.
   bool takes_over = true;         // Otherwise the run waits for late workers.
-  bool is_exact = false;          // No merges.
-  std::optional<Compression> compression = {};  // If null, the run chooses.
+  bool is_exact = false;          // See UserChoices.
+  std::optional<Compression> compression = {};  // Sparse asks for merges.
   std::string code = {};
   Transport transport = Transport::Auto;
   Timeouts timeouts = {};
