@@ -66,6 +66,8 @@ nav:
       - how-to/resume.md
       - explanation/local-steps.md
       - explanation/stragglers.md
+      - explanation/audits.md
+      - explanation/time-budget.md
       - explanation/memory.md
       - troubleshooting.md
   - Study the theses:

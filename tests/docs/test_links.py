@@ -49,6 +49,11 @@ def test_every_page_is_linked_from_another():
     assert lonely == []
 
 
+def test_each_adr_has_a_date_a_status_and_a_decision():
+    form = re.compile(r"\*\*Date:\*\* \d{4}-\d\d-\d\d\. \*\*Status:\*\* \w+.*^(## |\*\*)Decision", re.M | re.S)
+    assert [page.name for page in (docs.ROOT / "docs/adr").glob("*.md") if not form.search(page.read_text())] == []
+
+
 def test_tests_named_in_the_docs_exist():
     sources = [
         path.read_text()
