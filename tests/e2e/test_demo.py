@@ -15,7 +15,7 @@ from conftest import ENVIRONMENT, ROOT
 def test_the_demo_prints_a_row_for_each_way_and_says_what_is_not_real(paceline):
     demo = paceline("demo", "--data", "generated", "--images", 5120, "--step-floor-ms", 10, env={"PACELINE_PYTHON": sys.executable})
     assert demo.code == 0, demo.err
-    rows = dict(re.findall(r"^(\w[\w ]*?) +\d+ s +([\d.]+) % +(?:after \d+ s|never; .*|[\d.]+ times sooner)$", demo.out, re.M))
+    rows = dict(re.findall(r"^(\w[\w ]*?) +[\d.]+ s +([\d.]+) % +(?:[\d.]+ of a possible [\d.]+|unknown: .*)$", demo.out, re.M))
     assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default with faults"]
     assert min(map(float, rows.values())) > 15  # Guessing gives 10 %.
     assert "generated data" in demo.out and "imitates their speeds" in demo.out

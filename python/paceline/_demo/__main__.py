@@ -19,8 +19,8 @@ Curve = list[tuple[float, float]]  # Pairs of seconds and test accuracy.
 _SCRIPT = str(Path(__file__).with_name("train.py"))
 _INSTALLED_DATA = Path("/usr/share/datasets/fashion-mnist")
 _DATA_FILES = [f"{part}-{kind}-ubyte.gz" for part in ("train", "t10k") for kind in ("images-idx3", "labels-idx1")]
-_TOLERANCE = 0.002  # Rounding alone moves the accuracy by a few test images, so the target is a little below the first run's result.
 _UNEQUAL = (1, 1, 1, 3)
+_TOTAL_SPEED = sum(1 / factor for factor in _UNEQUAL)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -41,11 +41,17 @@ class Way:
     slowness: tuple[int, ...] = _UNEQUAL  # Time of a batch on each worker, relative to the fastest worker.
     run_options: tuple[str, ...] = ()
     script_options: tuple[str, ...] = ()
+    possible_speedup: float = _TOTAL_SPEED
 
 
 _WAYS = [
-    Way("fastest worker alone", "One worker trains alone.", slowness=(1,)),
-    Way("BSP", "Each worker takes a quarter of each batch, and everybody waits for the slow worker.", run_options=("--sync", "bsp")),
+    Way("fastest worker alone", "One worker trains alone.", slowness=(1,), possible_speedup=1),
+    Way(
+        "BSP",
+        "Each worker takes a quarter of each batch, and everybody waits for the slow worker.",
+        run_options=("--sync", "bsp"),
+        possible_speedup=len(_UNEQUAL) / max(_UNEQUAL),
+    ),
     Way("ElasticBSP", "The fast workers take more quarters, and all meet where they wait least.", run_options=("--sync", "elastic_bsp")),
     Way(
         "default with faults",
@@ -95,12 +101,11 @@ def _find_data(given: str) -> Path | None:
 def _conditions(request: Request, data: Path | None) -> str:
     """Says what the reader must know to judge the table."""
     fast, slow = request.step_floor_ms, request.step_floor_ms * max(_UNEQUAL)
-    total_speed = sum(1 / factor for factor in _UNEQUAL)
     source = "Fashion-MNIST" if data else "generated data. `apt-get install dataset-fashion-mnist` installs real images"
     return (
         "All workers run on this machine, and the demo imitates their speeds with pauses.\n"
         f"A whole batch takes at least {fast} ms on three workers, and {slow} ms on the fourth.\n"
-        f"So the four workers are together {total_speed:.1f} times as fast as the fastest one.\n"
+        f"So the four workers are together {_TOTAL_SPEED:.1f} times as fast as the fastest one.\n"
         f"A small network learns {source}."
     )
 
@@ -120,24 +125,20 @@ def _train(request: Request, way: Way, data: Path | None) -> Curve:
         return [(seconds, accuracy) for seconds, accuracy in json.loads(curve.read_text())]
 
 
-def _seconds_to(accuracy: float, curve: Curve) -> float:
-    """The curve must reach that accuracy after its first point, which is the untrained model."""
-    return next(seconds for seconds, reached in curve[1:] if reached >= accuracy)
+def _speedup(way: Way, seconds: float, seconds_alone: float) -> str:
+    """Compares the times for the same samples. The curves end flat, so noise would decide the time to an accuracy."""
+    speedup = round(seconds_alone / seconds, 1)
+    if speedup > round(way.possible_speedup, 1):
+        return "unknown: the first run was too slow to compare"
+    return f"{speedup:.1f} of a possible {way.possible_speedup:.1f}"
 
 
 def _table(curves: dict[str, Curve]) -> str:
-    alone = curves[_WAYS[0].name]
-    target = alone[-1][1] - _TOLERANCE
-    rows = [("", "time", "accuracy", f"reached {100 * target:.1f} %")]
-    for name, curve in curves.items():
-        seconds, accuracy = curve[-1]
-        if curve is alone:
-            comparison = f"after {_seconds_to(target, alone):.0f} s"
-        elif any(reached >= target for _, reached in curve[1:]):
-            comparison = f"{_seconds_to(target, alone) / _seconds_to(target, curve):.1f} times sooner"
-        else:
-            comparison = f"never; one worker had {100 * accuracy:.1f} % after {_seconds_to(accuracy, alone):.0f} s"
-        rows.append((name, f"{seconds:.0f} s", f"{100 * accuracy:.1f} %", comparison))
+    seconds_alone, _ = curves[_WAYS[0].name][-1]
+    rows = [("", "time", "accuracy", "speed-up")]
+    for way in _WAYS:
+        seconds, accuracy = curves[way.name][-1]
+        rows.append((way.name, f"{seconds:.1f} s", f"{100 * accuracy:.1f} %", _speedup(way, seconds, seconds_alone)))
     widths = [max(map(len, column)) for column in zip(*rows)]
     return "\n".join("   ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:3], widths[1:3]), row[3]]) for row in rows)
 
