@@ -62,9 +62,12 @@ def promise(alone: list[dict], paceline: list[dict]) -> str:
     """From its first step to its last, a run may take 2 %, two steps and one second longer than its main worker alone."""
     if not alone or not paceline:
         return "not run"
-    limit = 1.02 * median(alone, "first_to_last_seconds") + 2 * median(alone, "median_step_seconds") + 1
-    excess = median(paceline, "first_to_last_seconds") - limit
-    return "held" if excess <= 0 else f"missed by {excess:.1f} s"
+    seconds_alone = median(alone, "first_to_last_seconds")
+    two_steps = 2 * median(alone, "median_step_seconds")
+    excess = median(paceline, "first_to_last_seconds") - (1.02 * seconds_alone + two_steps + 1)
+    if excess > 0:
+        return f"missed by {excess:.1f} s"
+    return "too few steps to tell" if two_steps > seconds_alone / 10 else "held"
 
 
 def cell(runs: list[dict]) -> str:

@@ -5,9 +5,9 @@ The script sleeps where a GPU would compute: a third in the forward pass, and th
 Its gradients are noise, so it measures the time of the same steps, and says nothing about learning. "Steady" is the second half
 of a run. The two hosts are network namespaces, so this needs root, and two idle cores. The cache keeps each last result.
 
-    bench/speed/life_size.py alone paceline ddp --write          measures everything in about 20 minutes, and writes the tables
+    bench/speed/life_size.py alone paceline ddp                  measures everything in about 20 minutes
     bench/speed/life_size.py paceline --job lora --megabits 100  measures one run
-    bench/speed/life_size.py --cluster --write                   compares exact steps over Gloo with DDP, on an unlimited link
+    bench/speed/life_size.py --cluster                           compares exact steps over Gloo with DDP, on an unlimited link
     bench/speed/life_size.py --starts 10 --job lora --megabits 1000
     bench/speed/life_size.py                                     prints the cached results
 """
@@ -198,7 +198,6 @@ def main() -> None:
     parser.add_argument("--starts", type=int, default=0, help=f"runs of {START_STEPS} steps that start beside two spinning processes")
     parser.add_argument("--cluster", action="store_true", help="compare with DDP on an unlimited link, also with a slow host")
     parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="keep the runs' folders there")
-    parser.add_argument("--write", action="store_true", help="write the tables of docs/explanation/speedup.md")
     parser.add_argument("--work", nargs=2, type=int, help=argparse.SUPPRESS)
     args = parser.parse_args()
     torch.set_num_threads(1)
@@ -221,13 +220,11 @@ def main() -> None:
     speedups = ["DDP", "Paceline, steady"]
     details = ["with its start", "claimed", "steps a merge", "bits a weight", "both train by step"]
     limited, unlimited = [row_of(*case) for case in cases], [cluster_row(*case) for case in CLUSTER_CASES]
-    for marker, head, rows in (
-        ("life_size", ["job", "step", "Mbit/s", *speedups, *details], limited),
-        ("cluster", ["job", "second machine", *speedups, "our step over DDP's"], unlimited),
+    for head, rows in (
+        (["job", "step", "Mbit/s", *speedups, *details], limited),
+        (["job", "second machine", *speedups, "our step over DDP's"], unlimited),
     ):
-        print(table := live.table(head, [[row.get(key, "not run") for key in head] for row in rows]), end="\n\n")
-        if args.write:
-            live.publish("docs/explanation/speedup.md", marker, table)
+        print(live.table(head, [[row.get(key, "not run") for key in head] for row in rows]), end="\n\n")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ floor, and their time is the steps times the floor. Their losses are cached in ~
     bench/speed/speedup.py two --jobs 4  default settings, speeds 1 and 1/3
     bench/speed/speedup.py harm          a second machine that is 50 times slower; needs root
 
-bench/speed/life_size.py measures slow links. --write puts the tables into docs/explanation/speedup.md.
+bench/speed/life_size.py measures slow links.
 """
 
 from __future__ import annotations
@@ -131,7 +131,6 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=1, help="runs of a case that train side by side (default: 1)")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/explanation/speedup.md")
     args = parser.parse_args()
     torch.set_num_threads(1)
     results = {}
@@ -144,8 +143,6 @@ def main() -> None:
             results[case] = CASES[case](args)
             if not args.json:
                 print(f"{case}:\n\n{text_of(args, case, results[case])}\n", flush=True)
-            if args.write:
-                live.publish("docs/explanation/speedup.md", case, text_of(args, case, results[case]))
     if args.json:
         print(json.dumps(results))
 

@@ -113,7 +113,6 @@ def speedup(result: dict, alone: dict) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--steps", type=int, default=40, help=f"in each of the {EPOCHS} epochs (default: 40)")
-    parser.add_argument("--write", action="store_true", help="put the table into docs/explanation/speedup.md")
     parser.add_argument("--tool", help=argparse.SUPPRESS)
     parser.add_argument("--case", help=argparse.SUPPRESS)
     parser.add_argument("--rank", type=int, default=0, help=argparse.SUPPRESS)
@@ -127,8 +126,6 @@ def main() -> None:
     rows = [[name, *(speedup(train(tool, case, args.steps), alone) for tool in TOOLS)] for case, name in CASES.items()]
     text = live.table(["speed-up over one worker", *TOOLS], rows)
     print(text)
-    if args.write:
-        live.publish("docs/explanation/speedup.md", "stalls", text)
 
 
 if __name__ == "__main__":

@@ -18,6 +18,8 @@ def test_the_promise_allows_two_percent_two_steps_alone_and_one_second(load):
     alone = [{"first_to_last_seconds": 100, "median_step_seconds": 3}]
     assert promise(alone, [{"first_to_last_seconds": 108.9}]) == "held"
     assert promise(alone, [{"first_to_last_seconds": seconds} for seconds in (50, 109.5, 110)]) == "missed by 0.5 s"
+    six_steps = [{"first_to_last_seconds": 18, "median_step_seconds": 3}]
+    assert promise(six_steps, six_steps) == "too few steps to tell"
 
 
 def test_rows_share_a_run_alone_only_with_the_same_steps_and_first_host(load):
