@@ -6,6 +6,7 @@ import statistics
 from collections.abc import Sequence
 from fractions import Fraction
 
+import front_page
 import live
 import matplotlib
 from matplotlib.figure import Figure
@@ -43,6 +44,7 @@ def publish(results: Results) -> str:
     live.publish("README.md", "fleet chart", PICTURE if comparable else "")
     text = table(rows, results)
     live.publish("README.md", "fleet table", text)
+    front_page.publish()
     return text
 
 

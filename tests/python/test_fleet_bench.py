@@ -32,3 +32,9 @@ def test_the_readme_shows_the_saved_results(load):
     overview = load("overview")
     results = overview.load()
     assert overview.table(overview.shown_rows(results), results) in (ROOT / "README.md").read_text(), "run bench/fleet --repeats 0"
+
+
+def test_the_first_table_of_the_readme_agrees_with_its_sources(load):
+    table = load("front_page").table()
+    assert "not run" not in table
+    assert table in (ROOT / "README.md").read_text(), "run bench/front_page.py"
