@@ -55,7 +55,7 @@ class Packages:
                 self.private |= _installed_files(found[name])
             else:
                 self.pins.append(f"index {name}=={found[name].version}")
-        extensions = {name: _compiled_modules(map(str, each.files or [])) for name, each in found.items() if _needs_torch(each)}
+        extensions = {name: _compiled_modules(map(str, own.files or [])) for name, own in found.items() if _needs_torch(own)}
         copied = _compiled_modules(self.files | self.private)
         # Modules that may not load on a host, because they were compiled for one PyTorch or for this machine.
         self.compiled = sorted(copied.union(*extensions.values()))
