@@ -60,18 +60,39 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert "new optimizer" not in again.stderr + resumed.stderr
 
 
+# The second worker presses Ctrl+C after far more iterations than its warm-up and its audit need.
+STOPS = """
+import itertools, os, signal, torch, paceline
+
+torch.manual_seed(0)
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
+loader = torch.utils.data.DataLoader(torch.randn(800, 2), batch_size=8)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
+iterations = itertools.count()
+for epoch in paceline.epochs(10**6):
+    for batch in loader:
+        optimizer.zero_grad()
+        model(batch).mean().backward()
+        optimizer.step()
+        if paceline.rank() == 1 and next(iterations) == 50:
+            os.kill(os.getppid(), signal.SIGINT)
+"""
+
+
 @pytest.mark.full
 def test_a_resume_may_add_merges(tmp_path):
-    (tmp_path / "train.py").write_text(SCRIPT.replace('14: "coordinator", ', ""))
-    summary = tmp_path / "runs/latest/summary.json"
-    stopped = run_script("train.py", options=["-np", 2, "--split-batches", "on", *NO_TAKEOVER], cwd=tmp_path)
-    first = json.loads(summary.read_text())
-    assert stopped.returncode == 130 and first["mode"] == "exact", stopped.stderr
-    epochs = first["batches"] // 10 + 4
-    resumed = run_script("train.py", options=["--resume", "latest", "--merge"], cwd=tmp_path, EPOCHS=str(epochs))
-    assert resumed.returncode == 0, resumed.stderr
-    second = json.loads(summary.read_text())
-    assert (second["mode"], second["verdict"], second["batches"]) == ("local", "different", 10 * epochs)
+    def train(*options):
+        done = run_script("train.py", options=options, cwd=tmp_path)
+        assert done.returncode == 130, done.stderr
+        return json.loads((tmp_path / "runs/latest/summary.json").read_text())
+
+    (tmp_path / "train.py").write_text(STOPS)
+    first = train("-np", 2, "--split-batches", "on", "--step-floor-ms", 30, *NO_TAKEOVER)
+    assert first["exact"]
+    second = train("--resume", "latest", "--merge")
+    assert second["ledger"]["before"] == first["batches"]
+    assert "local_steps" in [difference["kind"] for difference in second["differences"]]
 
 
 # From step 15 on, the loss is a mean of nothing. The model has a mask, which is no sign of divergence.

@@ -205,12 +205,12 @@ struct Joining : Planning {
   }
 };
 
-TEST_F(Joining, EqualMachinesShareTheThirdStepWithoutAStateTransfer) {
+TEST_F(Joining, EqualMachinesShareByTheThirdStepWithoutAStateTransfer) {
   for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
     if (mode == Mode::Local) setup.run.compression = Compression::Sparse;
     EXPECT_EQ(train(transfer).stats.split->mode, mode);
-    EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 4U) << "merges follow a background audit";
+    EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 2U) << "a background audit takes one step";
     EXPECT_LT(transferred, 1000U);
   }
 }
