@@ -45,12 +45,12 @@ def table() -> str:
         ],
         [
             "A batch that cannot be divided: [ElasticBSP](docs/how-to/pytorch.md#a-batch-that-cannot-be-divided)",
-            "`paceline run --sync elastic_bsp --split-batches off train.py`",
+            "`paceline run --on gpubox --sync elastic_bsp --split-batches off train.py`",
             fleet_figure("MiniLM, LoRA, contrastive loss", "1, 1/2"),
         ],
         [
             "Stragglers, or wide layers on a slow link: [gradient codes](docs/how-to/choose-a-code.md)",
-            "`paceline run --sync bsp --code 'lowrank(frc:s=1)' train.py`",
+            "`paceline run -np 6 --sync bsp --code 'lowrank(frc:s=1)' train.py`",
             code_figure(),
         ],
         [

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """How much time does a second machine save in jobs with their real number of weights and the step time of a consumer GPU?
 
+Paceline runs with --merge, and DDP makes exact steps.
 The script sleeps where a GPU would compute: a third in the forward pass, and the rest between the layers of the backward pass.
 Its gradients are noise, so it measures the time of the same steps, and says nothing about learning. "Steady" is the second half
 of a run. The two hosts are network namespaces, so this needs root, and two idle cores. The cache keeps each last result.

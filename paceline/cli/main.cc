@@ -123,7 +123,7 @@ std::vector<Option> run_options(launch::RunArgs& args) {
               &args.on},
              {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run",
               &args.resume},
-             {"--exact", "Keeps the result of one machine, even if that is slower", &args.exact},
+             {"--exact", "Accepts no small errors for speed", &args.exact},
              {"--merge", "Merges compressed changes: suits slow links, but changes the result",
               &args.merge}});
   add_group("Other machines", open_options(args));

@@ -218,7 +218,7 @@ std::string verdict_text(const Assessment& found, const core::RunStats& stats) {
   std::string line = found.verdict == Same ? "same" : "similar";
   line += ", as far as checked: ";
   if (samples_owed(stats) == 0U) line += "every step had all its samples, and ";
-  line += audits.empty() ? "no audit was needed" : audits;
+  line += audits.empty() ? "this run needed no audit" : audits;
   if (found.verdict == Similar) line += "; it differs from one machine in " + causes_text(found);
   return line;
 }

@@ -243,7 +243,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
               testing::ElementsAre("training: 1 of 2 workers trained 640 steps in 10.0 s",
                                    "alerts:   `paceline status` lists 1",
                                    "verdict:  same, as far as checked: every step had all its "
-                                   "samples, and no audit was needed",
+                                   "samples, and this run needed no audit",
                                    "model:    m"));
   stats.workers[1].applied.samples = 1;
 
