@@ -115,6 +115,9 @@ bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates)
   if (job_.budget.is_waived() || is_main_alone(plan)) return true;
   const bool is_new = std::ranges::any_of(
       plan.shares, [&](const auto& share) { return !job_.plan.shares.contains(share.first); });
+  // No audit can cover the last step, so a run that trains alone does not begin to share there.
+  const bool begins_sharing = job_.plan.shares.size() == 1 && plan.shares.size() > 1;
+  if (begins_sharing && job_.situation.steps_left <= 1) return false;
   TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
   if (!main_time_) return request.cost == 0 || job_.budget.allows(request);
   if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
