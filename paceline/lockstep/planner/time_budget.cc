@@ -82,8 +82,12 @@ bool TimeBudget::allows(const Request& request) const {
   const double expected_gain = request.gain - request.upkeep;
   const double gain = expected_gain - missed / std::max(1.0, shortfall_.steps);
   const double cost = request.cost + request.reserve;
+  // Plans that have lost half of the allowance, and have never gained, show that the estimates are
+  // poor. The next loan then needs a clearer gain.
+  const bool has_misjudged = !shortfall_.has_gained && -balance_ > credit();
+  const double doubtful = (has_misjudged ? 2 : 1) * kDoubtfulGain * step_;
   const auto loan = [&](double each) {
-    return kLoanShare * std::max(0.0, each - kDoubtfulGain * step_) * steps_left_;
+    return kLoanShare * std::max(0.0, each - doubtful) * steps_left_;
   };
   if (gain > 0) return request.cost == 0 || cost <= credit() + loan(gain);
   // After a change of a speed or a link, the planner needs some steps to find a better plan.

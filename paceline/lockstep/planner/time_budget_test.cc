@@ -26,6 +26,13 @@ TEST_F(Budget, OnlyARunOfKnownLengthBorrowsForATransfer) {
   EXPECT_FALSE(budget.allows({.cost = 10, .gain = 0.15}));
 }
 
+TEST_F(Budget, AfterAFailedTryOnlyAClearGainGetsALoan) {
+  budget.look_ahead(1, 200);
+  budget.record({.elapsed = 8, .alone = 4, .steps = 4});
+  EXPECT_FALSE(budget.allows({.cost = 3, .gain = 0.28}));
+  EXPECT_TRUE(budget.allows({.cost = 3, .gain = 0.5}));
+}
+
 TEST_F(Budget, ADoubtfulGainDoesNotPayBackOverAGuessedNumberOfSteps) {
   const TimeBudget::Request request{.cost = 1, .gain = 0.1, .payback_steps = 200};
   budget.look_ahead(1, 25);
