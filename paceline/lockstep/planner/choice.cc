@@ -190,6 +190,7 @@ std::optional<double> gain_of_merging(Situation situation, std::span<const Candi
                                       const Plan& current) {
   // Merges learn less from each step, so they must be much faster.
   constexpr double kLeastOverExact = 1.4;
+  constexpr double kLeastOverUnused = 1.1;
   constexpr double kLeastGain = 1.2;
   if (!situation.user.could_merge() || !seconds_alone(situation, candidates)) return std::nullopt;
   // The estimate describes a run that has finished its transfers and trials.
@@ -203,7 +204,10 @@ std::optional<double> gain_of_merging(Situation situation, std::span<const Candi
   const std::optional<Plan> merging = best_plan(estimator, {});
   if (!merging || !merges(merging->mode) || !estimator.is_remote(*merging)) return std::nullopt;
   const Plan exact = timed(estimator, {.mode = Mode::Exact, .shares = merging->shares});
-  const bool is_link_slow = exact.step_seconds >= kLeastOverExact * merging->step_seconds;
+  // Exact steps may seem to gain a little, but too little for the time budget. The run then trains
+  // alone, and the exchange need only be a part of the cause.
+  const double least_over_exact = current.shares.size() > 1 ? kLeastOverExact : kLeastOverUnused;
+  const bool is_link_slow = exact.step_seconds >= least_over_exact * merging->step_seconds;
   const bool learns_sooner = CostModel::of(Mode::Local, estimator)->score(*merging) > 1;
   const double gain = current.step_seconds / merging->step_seconds;
   return is_link_slow && learns_sooner && gain >= kLeastGain ? std::optional(gain) : std::nullopt;
