@@ -5,7 +5,7 @@
 #include "paceline/lockstep/planner/situation.h"
 
 // A cost model estimates how much sooner a plan reaches the result of the fastest worker alone.
-// docs/explanation/speedup.md has the measurements behind these estimates.
+// docs/explanation/speedup.md says how the benchmarks measure that.
 namespace paceline::core::lockstep {
 
 inline constexpr double kNewWorkers = 1.07;  // Least speed-up for changing the mode or the workers.
