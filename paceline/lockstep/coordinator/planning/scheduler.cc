@@ -375,6 +375,7 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
     plan->mode = protocol::Mode::Exact;
     plan->steps = 1;
     plan->encoding = plan_.encoding;
+    plan->is_trial = false;
   }
   return plan;
 }
@@ -396,7 +397,7 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
     return audits_.cancel_background() || dry_runs_.cancel(step) ? propose(best) : Proposal{};
   if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
   if (audits_.is_due(*plan, step)) {
-    plan->is_trial |= plan->mode == protocol::Mode::Coded;
+    plan->is_trial = true;
     // An audit moves the parts of its workers to other workers. A gradient code fixes who computes
     // which partition, so the steps of an audit run without the code.
     plan->mode = protocol::Mode::Exact;
