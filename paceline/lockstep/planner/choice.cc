@@ -72,9 +72,6 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const bool is_forced = estimator.situation.user.is_forced();
   const std::optional<Plan> alone = one_worker(estimator);
-  const auto has_newcomer = [&](const Plan& plan) {
-    return std::ranges::any_of(estimator.members(plan), &Candidate::is_on_trial);
-  };
   std::vector<Plan> plans = joint_plans(estimator, current);
   // A worker's first parts include its warm-up, so it may only seem to be slow. The trial goes on
   // while each step loses only a small share of the budget's credit.
@@ -83,7 +80,8 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     const double loss = timed(estimator, plan).step_seconds - estimator.alone;
     return loss <= kTrialShare * estimator.situation.credit;
   };
-  const bool is_measuring = has_newcomer(current) && std::ranges::any_of(plans, is_cheap_trial);
+  const bool is_measuring =
+      needs_trial(current, estimator.all) && std::ranges::any_of(plans, is_cheap_trial);
   if (alone && (plans.empty() || !(is_forced || is_measuring))) plans.insert(plans.begin(), *alone);
   if (plans.empty()) return std::nullopt;
 
@@ -104,8 +102,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   if (kept && !resumes_every_step &&
       model->score(best) < (kNewShares + noise / 2) * model->score(*kept))
     best = *kept;
-  best.is_trial = false;
-  if (has_newcomer(best)) model->begin_trial(best);
+  if (needs_trial(best, estimator.all)) model->begin_trial(best);
   return timed(estimator, std::move(best));
 }
 

@@ -79,6 +79,8 @@ TEST_F(Choice, AdvisedMergesAreMuchFasterThanExactStepsWithTheirOverlap) {
   add(0.04, 0, 500);  // A gradient takes 1.7 s, beside half a step of 2 s.
   situation.float32_bytes = 100e6;
   EXPECT_FALSE(gain());
+  const Plan alone{.shares = {{workers[0].id, 16}}, .step_seconds = 4};
+  EXPECT_TRUE(gain_of_merging(situation, workers, alone)) << "the budget has refused exact steps";
   situation.first_share = 0.8;  // An embedding's gradient cannot overlap.
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_GT(gain(), 1.4);

@@ -254,7 +254,6 @@ Candidates CostModel::newcomers(const Plan& plan) const {
 }
 
 void CostModel::begin_trial(Plan& plan) const {
-  plan.is_trial = true;
   const Candidates newcomers = this->newcomers(plan);
   if (newcomers.empty()) return;
   Candidates known = estimator_.members(plan);

@@ -55,7 +55,6 @@ TEST_F(Costs, ATrialCoversItsStepsAndAPlanThatLosesAWorkerEnds) {
     EXPECT_GT(plan.shares.at({1}), 1U);
     model->begin_trial(plan);
     EXPECT_EQ(plan.shares.at({1}), 1U);
-    EXPECT_TRUE(std::exchange(plan.is_trial, false));
     EXPECT_TRUE(model->renew(plan));
     plan.shares.erase({1});
     EXPECT_FALSE(model->renew(plan));

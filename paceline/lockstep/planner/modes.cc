@@ -138,11 +138,9 @@ class AloneModel final : public CostModel {
 
   std::optional<Plan> renew(Plan) const override { return std::nullopt; }
   double step_seconds(const Plan& plan) const override { return compute(plan); }
-  void begin_trial(Plan&) const override {}
 
   std::string explain(const Plan& plan) const override {
-    return cat("worker ", plan.shares.begin()->first, " trains alone, because ",
-               plan.is_limited && !situation_.is_indivisible() ? kNoCredit : obstacle());
+    return cat("worker ", plan.shares.begin()->first, " trains alone, because ", obstacle());
   }
 
  private:
@@ -150,6 +148,7 @@ class AloneModel final : public CostModel {
   std::string obstacle() const {
     if (estimator_.all.size() == 1) return "no other worker is there";
     if (situation_.is_indivisible()) return "its batch cannot be divided";
+    if (situation_.activity == Activity::SaveCredit) return kNoCredit;
     const GradientModel gradients(estimator_);
     const auto plan = gradients.exact(estimator_.all, false);
     if (!plan) {
@@ -178,7 +177,8 @@ class MergeModel final : public CostModel {
   }
 
   std::optional<Plan> renew(Plan current) const override {
-    if (current.is_trial || !covers_its_steps(current)) return std::nullopt;
+    if (!rules_of(situation_.activity).is_typical || !covers_its_steps(current))
+      return std::nullopt;
     fit_encoding(current);
     return current;
   }

@@ -22,19 +22,18 @@ inline Traffic traffic_of(protocol::Mode mode) {
   return merges(mode) ? Traffic::Merges : Traffic::Nothing;
 }
 
+// Who computes what in a round. The Activity says why (activity.h).
 struct Plan {
   protocol::Mode mode = protocol::Mode::Alone;
   // Each worker's positions in a step.
   std::map<WorkerId, std::uint64_t> shares;
-  std::uint64_t steps = 1;  // in a round. A broadcast has none.
+  std::uint64_t steps = 1;  // Most steps in a round.
   Encoding encoding = {};
-  bool is_trial = false;  // The plan serves to measure new workers.
   double step_seconds = 0;
   CodeChoice code = {};              // Set if the user names a code.
   std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
   double seconds_per_bit = 0;        // Time of a merge, for each bit a weight.
   double exchange_seconds = 0;       // The part of `step_seconds` in which nobody computes.
-  bool is_limited = false;           // The TimeBudget has refused a plan that seems better.
 
   std::vector<WorkerId> workers() const {
     std::vector<WorkerId> found;

@@ -7,6 +7,7 @@
 
 #include "paceline/algo/sync/shares.h"
 #include "paceline/core/machine.h"
+#include "paceline/lockstep/planner/activity.h"
 #include "paceline/lockstep/planner/backends.h"
 #include "paceline/lockstep/planner/plan.h"
 
@@ -115,6 +116,7 @@ struct Situation {
   double credit = 0;                      // Seconds, from the TimeBudget.
   std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
   double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
+  Activity activity = Activity::Train;    // Purpose of the current plan.
 
   std::string backend(std::span<const Candidate> workers) const;
   std::string backend(const Plan& plan) const { return backends.of(plan.workers()); }

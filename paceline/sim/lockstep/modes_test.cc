@@ -94,7 +94,6 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
       const Setting setting = step / kStepsPerSetting == 1 ? second : first;
       if (setting.first == Mode::Alone && !workers.empty()) workers = workers.first(1);
       auto plan = core::lockstep::choose(forcing(setting, situation), workers, {});
-      if (plan) plan->is_trial = true;  // The run leaves a trial without delay.
       if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;
       // A merge weights the unsent changes of earlier steps by the present shares.
       if (plan && plan->mode == Mode::Local) {

@@ -138,7 +138,7 @@ void Barrier::conclude(const BarrierAction& action, const BarrierView& view) {
         members_.restore(worker(), *snapshots_.replica());
       return;
     case Kind::Broadcast:
-      scheduler_.adopt(*view.proposal->broadcast, view.proposal->candidates);
+      scheduler_.adopt_broadcast(*view.proposal, *view.best);
       begin_rounds(view.best->position);
       return rounds_.drain();
     case Kind::Begin:
@@ -222,7 +222,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   for (const WorkerId worker : action.workers) replication_.merge_log.feed(worker, run_.out);
   const Replica* const copy = action.workers.empty() ? nullptr : fetch_for(action, *view.best);
   if (!action.workers.empty() && copy == nullptr) return;
-  scheduler_.adopt(*proposal.plan, proposal.candidates);
+  scheduler_.adopt(proposal.activity, *proposal.plan, proposal.candidates);
   for (const WorkerId worker : action.workers) {
     members_.restore(worker, *copy, action.needs_optimizer);
     if (run_.roster.at(worker).is_idle())

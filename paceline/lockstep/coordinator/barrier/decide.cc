@@ -218,7 +218,7 @@ BarrierAction start_plan(const BarrierView& view) {
   if (!wait.workers.empty()) return wait;
   const std::optional<WorkerId> follower = find_follower(view);
   if (follower && begin.needs_optimizer) return {Next::Follow, {*follower}};
-  if (proposal.broadcast) return {Next::Broadcast};
+  if (proposal.activity == Activity::Broadcast) return {Next::Broadcast};
   return follower ? BarrierAction{Next::Join, {*follower}} : begin;
 }
 

@@ -25,7 +25,7 @@ struct BestReplica {
 struct Proposal {
   std::optional<Plan> plan = {};  // Null if the candidates cannot compute a batch.
   std::vector<Candidate> candidates = {};
-  std::optional<Plan> broadcast = {};  // A merge that is cheaper than copies of the best replica.
+  Activity activity = Activity::Train;  // A broadcast comes before the plan.
 };
 
 struct ScriptEnds {
@@ -78,7 +78,7 @@ struct BarrierAction {
     Revive,      // No worker that can train has the best replica, so this one gets it.
     ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
     EndEpoch,    // The worker may give a snapshot first.
-    Broadcast,   // The run assigns the proposal's broadcast.
+    Broadcast,   // One merge brings the best weights to the plan's workers.
     Begin,       // The run adopts the plan, and these workers get the best replica.
     // After these the barrier decides again.
     Accept,    // The run goes on from the best replica.

@@ -111,7 +111,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   if (run_.step_times.steps(worker) < kStepsToMeasure)
     resize += job_.budget.is_waived() ? kWarmUpSeconds : job_.budget.grace();
   // The others have a round of work left while they wait for a merge.
-  const double round = static_cast<double>(job_.plan.steps) * job_.plan.step_seconds;
+  const double round = static_cast<double>(job_.round_steps()) * job_.plan.step_seconds;
   if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);
   const double step = std::max(predicted(worker, wait).value_or(0), job_.plan.step_seconds);
   if (!wait.is_in_step) return std::max({step + resize, round, replication_.copy_seconds(worker)});

@@ -40,7 +40,8 @@ void Accounting::record(const ClosedRound& closed) {
   const Totals before = std::exchange(recorded_, now).value_or(now);
   const bool is_alone = is_main_alone(job_.plan) && run_.roster.behind().empty();
   // A script may compile each of its first sizes, which says nothing about later steps.
-  const bool is_new = std::exchange(parts_, closed.parts) != closed.parts && job_.plan.is_trial;
+  const bool is_new =
+      std::exchange(parts_, closed.parts) != closed.parts && job_.activity() == Activity::Trial;
   // Only a typical round shows whether the plan gains time. The first round of a plan includes its
   // state transfers. The round after an audit includes corrections of the stopwatch.
   // While its group forms, a plan takes a slower route.
@@ -126,7 +127,8 @@ bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates)
   // estimates are too rough for this, unless dry runs have calibrated its new workers.
   const std::uint64_t epoch_steps = job_.script.epoch_steps;
   const bool begins_epoch = run_.progress.step() + epoch_steps == run_.progress.loop().until;
-  if (epoch_steps > 0 && (is_new || begins_epoch) && (request.cost > 0 || !plan.is_trial)) {
+  if (epoch_steps > 0 && (is_new || begins_epoch) &&
+      (request.cost > 0 || !needs_trial(plan, candidates))) {
     const std::optional<double> seconds = upkeep(plan);
     if (!seconds) return false;
     request.upkeep = *seconds;

@@ -123,6 +123,13 @@ bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
           is_scheduled(plan, step));
 }
 
+Needs::Readings Audits::needed_readings(const Plan& plan, std::uint64_t step) const {
+  if (is_due(plan, step)) return Needs::Readings::InSteps;
+  const bool lacks_first = shares_steps(plan) && can_compare() &&
+                           run_.progress.rule().audit_result == protocol::AuditResult::None;
+  return lacks_first || is_background() ? Needs::Readings::InBackground : Needs::Readings::None;
+}
+
 bool Audits::is_near_end(std::uint64_t step) const {
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   return schedule_.is_near_end(job_.script, step, end, run_.out.now(),
@@ -321,11 +328,6 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
 }
 
 // ---- audits in the background ----
-
-bool Audits::is_due_in_background(const Plan& plan) const {
-  return shares_steps(plan) && can_compare() &&
-         run_.progress.rule().audit_result == protocol::AuditResult::None;
-}
 
 // The main script prints and saves, so it should make the real steps.
 void Audits::begin_in_background(const Plan& plan, std::uint64_t step) {

@@ -50,6 +50,7 @@ class Audits {
   bool needs_barrier(std::uint64_t step) const;
   bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
   bool is_due(const Plan& plan, std::uint64_t step) const;
+  Needs::Readings needed_readings(const Plan& plan, std::uint64_t step) const;  // at a barrier
   // Call it before the run changes to the plan `next`. Returns true if the present plan must first
   // audit the steps that it has shared, because `next` lacks the workers for that.
   bool order_last(const Plan& next);
@@ -59,7 +60,6 @@ class Audits {
   bool has_shared() const { return schedule_.has_shared(); }
 
   // ---- audits in the background, at a barrier
-  bool is_due_in_background(const Plan& plan) const;
   void begin_in_background(const Plan& plan, std::uint64_t step);
   AuditOrders background_orders();
   bool is_background() const { return attempt_ && attempt_->team().is_background; }

@@ -48,13 +48,11 @@ bool LowRank::can_fail() const {
   return situation_.user.code.empty() || script_.auditing.is_possible;
 }
 
-std::optional<Plan> LowRank::trial(std::span<const Candidate> candidates) const {
+std::optional<Plan> LowRank::test_plan(std::span<const Candidate> candidates) const {
   if (steps_ > 0 || situation_.saved_bytes == 0 || can_fail()) return std::nullopt;
   Situation uncoded = situation_;
   uncoded.user.code.clear();
-  std::optional<Plan> plan = choose(uncoded, candidates, {});
-  if (plan) plan->is_trial = true;
-  return plan;
+  return choose(uncoded, candidates, {});
 }
 
 std::string LowRank::around(const std::string& code) const {

@@ -19,7 +19,7 @@ class LowRank {
   void take(const protocol::Sketch& reading) { is_promising_ = reading.has_low_rank; }
   void end_round(bool had_gradients, std::span<const Candidate> workers);
   // Returns a plan without a code while the first ranks need a test, or else null.
-  std::optional<Plan> trial(std::span<const Candidate> candidates) const;
+  std::optional<Plan> test_plan(std::span<const Candidate> candidates) const;
   std::string around(const std::string& code) const;  // Adds the sketches to a code's name.
 
  private:

@@ -39,6 +39,10 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
   return rule;
 }
 
+bool gains_from_broadcast(const Plan& plan, const Candidate& worker) {
+  return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
+}
+
 }  // namespace
 
 // ---- what the run learns ----
@@ -88,7 +92,7 @@ void Scheduler::review_busy_links(std::span<const Candidate> workers) {
 void Scheduler::review_idle_links() {
   for (const auto& [worker, member] : run_.roster.all()) {
     const bool sits_out = !plan_.shares.contains(worker) && member.state == MemberState::Current;
-    if (sits_out && run_.roster.is_remote(worker) && plan_.steps > 0 && !rounds_.is_empty())
+    if (sits_out && run_.roster.is_remote(worker) && job_.round_steps() > 0 && !rounds_.is_empty())
       run_.links.review(worker, replication_.transfers.is_sending(worker));
   }
 }
@@ -106,7 +110,7 @@ void Scheduler::learn(const ClosedRound& closed) {
     if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
   }
   accounting_.record(closed);
-  speedometer_.update(situation_, all, closed, plan_.is_trial);
+  speedometer_.update(situation_, all, closed);
   low_rank_.end_round(closed.gradient_exchanges > 0, all);
   const std::vector<Candidate> workers = trainers();
   if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
@@ -117,7 +121,7 @@ void Scheduler::learn(const ClosedRound& closed) {
     if (merges(closed.mode)) blame_links(plan_);
     review_busy_links(workers);
   }
-  if (plan_.is_trial || closed.is_audit) return;
+  if (!rules_of(job_.activity()).is_typical || closed.is_audit) return;
   // Advise a code only if the script could use one. A code allows one exchange in a step, and runs
   // the loop's body more often than the script alone does.
   if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
@@ -211,34 +215,43 @@ bool Scheduler::is_anybody_due() const {
   });
 }
 
-// Returns false if the next round needs a barrier first. Now and then it asks the planner, and
-// adopts new shares that need no barrier.
+// Returns false if the next round needs a barrier first.
 bool Scheduler::can_continue() {
   const std::uint64_t step = rounds_.next_step();
-  const Duration age = run_.out.now() - chosen_at_;
   if (audits_.needs_barrier(step) || dry_runs_.needs_barriers(step)) return false;
   // A lone worker with long steps gets a barrier after each round. That costs it almost nothing. If
   // its next round were assigned in advance, a newcomer would have to wait for that round too.
   const bool is_long = plan_.step_seconds > kLongStepSeconds || job_.budget.step_alone() == 0;
   if (plan_.mode == protocol::Mode::Alone && is_long) return false;
-  if (!plan_.is_trial && age < kChooseEvery) return true;
+  const bool is_typical = rules_of(job_.activity()).is_typical;
+  if (is_typical && run_.out.now() - chosen_at_ < kChooseEvery) return true;
   const std::vector<Candidate> all = candidates();
-  // A new worker's first steps may show that the next one needs quite other shares.
-  const auto is_unseen = [&](const Candidate& worker) {
-    return worker.has_weights &&
-           (merges(plan_.mode) ? !worker.bound
-                               : !worker.time || run_.step_times.steps(worker.id) == 0);
-  };
-  if (plan_.is_trial && std::ranges::any_of(all, is_unseen)) return false;
-  std::optional<Plan> plan = next_plan(all, step);
-  const bool serves_only_journal = plan_.mode == protocol::Mode::Exact && plan_.shares.size() == 1;
-  if (plan && plan->continues(plan_)) {
-    adopt(std::move(*plan), all);
-  } else if (!plan || plan->is_trial || plan_.is_trial || serves_only_journal || plan->is_limited ||
-             age >= kPatience) {
-    rounds_.drain();
-  }
+  if (!is_typical && awaits_first_steps(all)) return false;
+  plan_again(all);
   return rounds_.has_room();
+}
+
+// A new worker's first steps may show that the next one needs quite other shares.
+bool Scheduler::awaits_first_steps(std::span<const Candidate> all) const {
+  return std::ranges::any_of(all, [&](const Candidate& worker) {
+    if (!worker.has_weights) return false;
+    if (merges(plan_.mode)) return !worker.bound;
+    return !worker.time || run_.step_times.steps(worker.id) == 0;
+  });
+}
+
+// Between two barriers, the run adopts new shares, goes on as before, or lets its rounds run out.
+void Scheduler::plan_again(std::span<const Candidate> all) {
+  const std::optional<Suggestion> suggestion = next_suggestion(all, rounds_.next_step());
+  if (!suggestion) return rounds_.drain();
+  const Activity next = next_activity(*suggestion, all, needs_between_barriers());
+  Plan plan = adapt(suggestion->plan, next);
+  if (plan.continues(plan_)) return adopt(next, std::move(plan), all);
+  const bool is_urgent =
+      suggestion->source == Suggestion::Source::Budget || !rules_of(next).is_typical;
+  const bool has_patience =
+      rules_of(job_.activity()).is_patient && run_.out.now() - chosen_at_ < kPatience;
+  if (is_urgent || !has_patience) rounds_.drain();
 }
 
 void Scheduler::assign(std::uint64_t until) {
@@ -331,29 +344,29 @@ std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
 
 // Leaves out one worker after the other until the budget agrees: first those that need a transfer,
 // and among them the slowest. The main worker alone is always affordable.
-std::optional<Plan> Scheduler::affordable_plan(std::vector<Candidate> candidates,
-                                               const Plan& current) {
+std::optional<Suggestion> Scheduler::affordable_suggestion(std::vector<Candidate> candidates,
+                                                           const Plan& current) {
   const std::vector<Candidate> all = candidates;
   std::optional<Plan> plan = best_plan(candidates, current);
-  if (!plan) return plan;
-  plan->is_limited = false;
+  if (!plan) return std::nullopt;
+  Suggestion suggestion{std::move(*plan), Suggestion::Source::Planner};
   std::ranges::stable_sort(candidates, {}, [&](const Candidate& worker) {
     const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
     return std::tuple(!worker.is_main, !worker.has_weights, seconds);
   });
-  while (candidates.size() > 1 && !accounting_.allows(*plan, all)) {
+  while (candidates.size() > 1 && !accounting_.allows(suggestion.plan, all)) {
     candidates.resize(candidates.size() - 1 - candidates.size() / 8);
     std::optional<Plan> smaller = run_.options.choose(situation_, candidates, current);
     if (!smaller) break;
-    plan = std::move(smaller);
-    plan->is_limited = true;
+    suggestion = {std::move(*smaller), Suggestion::Source::Budget};
   }
-  return plan;
+  return suggestion;
 }
 
-std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
-                                         std::uint64_t step) {
-  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
+std::optional<Suggestion> Scheduler::next_suggestion(std::span<const Candidate> candidates,
+                                                     std::uint64_t step) {
+  if (audits_.keeps_plan(step) && is_plan_present(candidates))
+    return Suggestion{plan_, Suggestion::Source::Audits};
   accounting_.look_ahead();
   situation_.credit = job_.budget.credit();
   situation_.late = stragglers_.late();
@@ -365,25 +378,73 @@ std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
   replication_.replay.expect_stragglers(candidates, current);
   std::vector<Candidate> ready(candidates.begin(), candidates.end());
   std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
-  std::optional<Plan> plan = low_rank_.trial(ready);
-  if (!plan) plan = affordable_plan(std::move(ready), current);
-  if (!plan && !audits_.is_background())
-    plan = run_.options.choose(situation_, candidates, current);
-  if (plan) replication_.joiners.leave_room(*plan);
-  // Even a lone worker sends its gradients if a straggler will replay them.
-  if (plan && plan->mode == protocol::Mode::Alone && replication_.replay.needs_means()) {
-    plan->mode = protocol::Mode::Exact;
-    plan->steps = 1;
-    plan->encoding = plan_.encoding;
-    plan->is_trial = false;
+  if (auto plan = low_rank_.test_plan(ready)) return Suggestion{*plan, Suggestion::Source::LowRank};
+  if (auto suggestion = affordable_suggestion(std::move(ready), current)) return suggestion;
+  if (audits_.is_background()) return std::nullopt;
+  // The ready workers cannot compute a batch, so the others join without a calibration.
+  if (auto plan = run_.options.choose(situation_, candidates, current)) return Suggestion{*plan};
+  return std::nullopt;
+}
+
+// ---- activities ----
+
+// Audits and broadcasts begin only at a barrier.
+Needs Scheduler::needs_between_barriers() const {
+  Needs needs;
+  if (audits_.is_background()) needs.readings = Needs::Readings::InBackground;
+  if (replication_.replay.needs_means()) needs.catch_up = Needs::CatchUp::Gradients;
+  return needs;
+}
+
+Needs Scheduler::needs_at_barrier(const Plan& plan, const BestReplica& best,
+                                  std::span<const Candidate> all) const {
+  Needs needs = needs_between_barriers();
+  needs.readings = audits_.needed_readings(plan, best.position.step);
+  if (can_broadcast(plan, best, all)) needs.catch_up = Needs::CatchUp::Merge;
+  return needs;
+}
+
+Plan Scheduler::adapt(Plan plan, Activity activity) const {
+  replication_.joiners.leave_room(plan);
+  if (activity == Activity::Audit) {
+    // An audit moves the parts of its workers to other workers. A gradient code fixes who computes
+    // which partition, so the steps of an audit run without the code.
+    plan.mode = protocol::Mode::Exact;
+    plan.slots.clear();
+  } else if (activity == Activity::FeedJournal) {
+    plan.mode = protocol::Mode::Exact;
+    plan.steps = 1;
+    plan.encoding = plan_.encoding;
   }
   return plan;
 }
 
+// The loop repeats after it has begun or cancelled dry runs, because that changes who is free.
 std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const std::uint64_t step = best.position.step;
-  if (dry_runs_.holds_barrier(step)) return std::nullopt;
-  review_audit();
+  while (!dry_runs_.holds_barrier(step)) {
+    review_audit();
+    order_background_readings(step);
+    const std::vector<Candidate> all = candidates(&best);
+    std::optional<Suggestion> suggestion = next_suggestion(all, step);
+    if (!suggestion) {
+      if (audits_.cancel_background() || dry_runs_.cancel(step)) continue;
+      return Proposal{};
+    }
+    if (is_plan_present(all) && audits_.order_last(suggestion->plan))
+      suggestion = Suggestion{plan_, Suggestion::Source::Audits};
+    const Activity next =
+        next_activity(*suggestion, all, needs_at_barrier(suggestion->plan, best, all));
+    if (next == Activity::BackgroundAudit && !audits_.is_background()) {
+      audits_.begin_in_background(suggestion->plan, step);
+      continue;
+    }
+    return Proposal{adapt(suggestion->plan, next), all, next};
+  }
+  return std::nullopt;
+}
+
+void Scheduler::order_background_readings(std::uint64_t step) {
   for (auto& [worker, order] : audits_.background_orders()) {
     plan_.shares.erase(worker);  // A worker of the plan never counts as busy with dry runs.
     dry_runs_.order(worker, std::move(order));
@@ -391,81 +452,61 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
   const auto is_busy = [&](WorkerId id) { return dry_runs_.is_busy(id, step); };
   if (audits_.is_background() && std::ranges::none_of(run_.roster.present(), is_busy))
     audits_.cancel_background();
-  const std::vector<Candidate> all = candidates(&best);
-  std::optional<Plan> plan = next_plan(all, step);
-  if (!plan)
-    return audits_.cancel_background() || dry_runs_.cancel(step) ? propose(best) : Proposal{};
-  if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
-  if (audits_.is_due(*plan, step)) {
-    plan->is_trial = true;
-    // An audit moves the parts of its workers to other workers. A gradient code fixes who computes
-    // which partition, so the steps of an audit run without the code.
-    plan->mode = protocol::Mode::Exact;
-    plan->slots.clear();
-  } else if (audits_.is_due_in_background(*plan)) {
-    audits_.begin_in_background(*plan, step);
-    return propose(best);
-  }
-  return Proposal{plan, all, broadcast(*plan, best, all)};
 }
 
 // One worker has trained alone until others have joined, and they have its base. So one merge of
 // that worker by itself brings them its weights, in far fewer bytes than a copy.
-std::optional<Plan> Scheduler::broadcast(const Plan& plan, const BestReplica& best,
-                                         std::span<const Candidate> all) const {
-  if (!best.worker || !run_.progress.has_begun() ||
-      plan.encoding.compression != Compression::Sparse)
-    return std::nullopt;
-  const MergeLog& log = replication_.merge_log;
-  const auto source = std::ranges::find(all, *best.worker, &Candidate::id);
-  const auto gains = [&](const Candidate& worker) {
-    return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
-  };
-  if (source == all.end() || !std::ranges::any_of(all, gains) ||
-      log.base_of(source->id) == best.position.weights ||
-      run_.roster.at(source->id).report->epoch != run_.progress.loop().epoch)
-    return std::nullopt;
-  // Choose the bits per weight. The broadcast carries the change of all unmerged steps. It may take
-  // at most half the time in which the new plan would train as many steps.
+bool Scheduler::can_broadcast(const Plan& plan, const BestReplica& best,
+                              std::span<const Candidate> all) const {
+  if (plan.encoding.compression != Compression::Sparse || !run_.progress.has_begun()) return false;
+  if (!best.worker || std::ranges::count(all, *best.worker, &Candidate::id) == 0) return false;
+  const bool has_change = replication_.merge_log.base_of(*best.worker) != best.position.weights;
+  const bool is_in_epoch = run_.roster.at(*best.worker).report->epoch == run_.progress.loop().epoch;
+  const auto gains = [&](const Candidate& worker) { return gains_from_broadcast(plan, worker); };
+  return has_change && is_in_epoch && std::ranges::any_of(all, gains);
+}
+
+// The broadcast carries the change of all unmerged steps. It may take at most half the time in
+// which the proposed plan would train as many steps.
+void Scheduler::adopt_broadcast(const Proposal& proposal, const BestReplica& best) {
+  const Plan& plan = *proposal.plan;
   double one_bit = 0;  // seconds
-  for (const Candidate& worker : all)
-    one_bit += gains(worker) ? worker.link.seconds_per_byte * situation_.float32_bytes / 32 : 0;
-  const std::uint64_t unmerged = best.position.step - std::min(best.position.step, log.last_step());
+  for (const Candidate& worker : proposal.candidates) {
+    if (gains_from_broadcast(plan, worker))
+      one_bit += worker.link.seconds_per_byte * situation_.float32_bytes / 32;
+  }
+  const std::uint64_t step = best.position.step;
+  const std::uint64_t unmerged = step - std::min(step, replication_.merge_log.last_step());
   const double bits = static_cast<double>(unmerged) / 2 * plan.step_seconds / one_bit;
-  return Plan{.mode = protocol::Mode::Local,
-              .shares = {{source->id, job_.script.units}},
-              .steps = 0,
-              .encoding = {Compression::Sparse, std::clamp(bits, kLeastBits, kClosingBits)},
-              .is_trial = true,
-              .step_seconds = plan.step_seconds};
+  adopt(Activity::Broadcast,
+        {.mode = protocol::Mode::Local,
+         .shares = {{*best.worker, job_.script.units}},
+         .encoding = {Compression::Sparse, std::clamp(bits, kLeastBits, kClosingBits)},
+         .step_seconds = plan.step_seconds},
+        proposal.candidates);
 }
 
 void Scheduler::restart_with(std::optional<WorkerId> worker) {
   plan_.shares.clear();
-  if (worker) plan_ = {.shares = {{*worker, job_.script.units}}, .is_trial = true};
+  if (!worker) return;
+  plan_ = {.shares = {{*worker, job_.script.units}}};
+  situation_.activity = Activity::Train;
 }
 
-void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
+void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> candidates) {
   PACELINE_CHECK(rounds_.is_empty() || plan.continues(plan_), "a new plan needs a barrier");
   for (const auto& [worker, share] : plan.shares) {
     if (!plan_.shares.contains(worker)) run_.links.cancel(worker);  // The rounds need its link.
   }
   const Plan before = std::exchange(plan_, std::move(plan));
+  situation_.activity = activity;
   for (const auto& [worker, share] : before.shares) {
     if (!plan_.shares.contains(worker) && !audits_.is_background()) audits_.forget(worker);
   }
   chosen_at_ = run_.out.now();
-  const bool is_anybody_behind = !run_.roster.behind().empty();
-  if (plan_.shares.size() > 1 || !is_anybody_behind) run_.progress.set_mode(plan_.mode);
+  if (plan_.shares.size() > 1 || run_.roster.behind().empty()) run_.progress.set_mode(plan_.mode);
   run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
-  const bool will_last = !plan_.is_trial && !is_anybody_behind && !run_.guard.suspect();
-  const bool knows_all =
-      !audits_.is_background() && std::ranges::all_of(run_.roster.present(), [&](WorkerId id) {
-        return run_.roster.at(id).report && !dry_runs_.needs_calibration(id) &&
-               !dry_runs_.is_busy(id, run_.progress.step());
-      });
-  if (will_last && (plan_.shares.size() > 1 || knows_all)) explain_plan(candidates);
-  if (will_last && knows_all) run_.findings.take_if_any(merge_advisor_.review(candidates));
+  inform_user(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
   // A main script that sits out may still run its loop on dummy batches, while the others wait. An
   // Audit without tasks tells it the rule for parts, so that it can make these batches small.
@@ -477,6 +518,22 @@ void Scheduler::adopt(Plan plan, std::span<const Candidate> candidates) {
   run_.findings.take({protocol::Finding::Effect::Note, "foreign_weights",
                       "only other machines train now, so they decide the weights. Under --trust "
                       "owner, this machine still leads the run and keeps the checkpoints"});
+}
+
+// ---- what the user hears ----
+
+// The user hears only about a plan that will probably last.
+void Scheduler::inform_user(std::span<const Candidate> candidates) {
+  const bool is_recovering = !run_.roster.behind().empty() || run_.guard.suspect();
+  if (!rules_of(job_.activity()).is_typical || is_recovering) return;
+  const auto is_known = [&](WorkerId id) {
+    return run_.roster.at(id).report && !dry_runs_.needs_calibration(id) &&
+           !dry_runs_.is_busy(id, run_.progress.step());
+  };
+  const bool knows_all = job_.activity() != Activity::BackgroundAudit &&
+                         std::ranges::all_of(run_.roster.present(), is_known);
+  if (plan_.shares.size() > 1 || knows_all) explain_plan(candidates);
+  if (knows_all) run_.findings.take_if_any(merge_advisor_.review(candidates));
 }
 
 // Says whether workers sit out only because the batch cannot be divided. If a step depends on its

@@ -21,6 +21,13 @@ namespace paceline::core::lockstep {
 // after round. New shares apply from the next round. Another mode or a further worker needs equal
 // replicas, so the scheduler then lets the rounds run out for a barrier.
 //
+// Each plan takes the same way (planner/activity.h has the types):
+//
+//   next_suggestion()  asks the planner and the time budget
+//   next_activity()    chooses what the rounds are for
+//   adapt()            fits the suggestion to that activity
+//   adopt()            makes both the current ones
+//
 // Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
 class Scheduler {
  public:
@@ -64,7 +71,8 @@ class Scheduler {
   // ---- at a barrier
   // Returns null while a dry run holds the barrier.
   std::optional<Proposal> propose(const BestReplica& best);
-  void adopt(Plan plan, std::span<const Candidate> candidates);
+  void adopt(Activity activity, Plan plan, std::span<const Candidate> candidates);
+  void adopt_broadcast(const Proposal& proposal, const BestReplica& best);
   void restart_with(std::optional<WorkerId> worker);  // The plan has at most this worker.
   void begin_rounds(const protocol::Position& position, std::uint64_t until);
 
@@ -80,13 +88,23 @@ class Scheduler {
   bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
   bool is_plan_present(std::span<const Candidate> candidates) const;
   std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;
-  std::optional<Plan> affordable_plan(std::vector<Candidate> candidates, const Plan& current);
-  std::optional<Plan> next_plan(std::span<const Candidate> candidates, std::uint64_t step);
-  std::optional<Plan> broadcast(const Plan& plan, const BestReplica& best,
-                                std::span<const Candidate> all) const;
+  std::optional<Suggestion> affordable_suggestion(std::vector<Candidate> candidates,
+                                                  const Plan& current);
+  std::optional<Suggestion> next_suggestion(std::span<const Candidate> candidates,
+                                            std::uint64_t step);
+  Needs needs_between_barriers() const;
+  Needs needs_at_barrier(const Plan& plan, const BestReplica& best,
+                         std::span<const Candidate> all) const;
+  Plan adapt(Plan plan, Activity activity) const;
+  void order_background_readings(std::uint64_t step);
+  bool can_broadcast(const Plan& plan, const BestReplica& best,
+                     std::span<const Candidate> all) const;
+  bool awaits_first_steps(std::span<const Candidate> all) const;
+  void plan_again(std::span<const Candidate> all);
   bool can_continue();
   bool is_anybody_due() const;
   void assign(std::uint64_t until);
+  void inform_user(std::span<const Candidate> candidates);
   void explain_plan(std::span<const Candidate> candidates);
   bool needs_another_way(std::span<const Candidate> candidates) const;
 

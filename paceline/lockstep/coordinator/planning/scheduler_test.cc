@@ -39,7 +39,7 @@ TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
     std::vector<Candidate> all;
     for (const WorkerId worker : run.roster.present())
       all.push_back(run.candidate(worker, job.situation.batch).value());
-    fresh.adopt({.shares = {{kMain, 12}}}, all);
+    fresh.adopt(Activity::Train, {.shares = {{kMain, 12}}}, all);
     return run.stats.split->advises_policy;
   };
   EXPECT_FALSE(advises_policy());

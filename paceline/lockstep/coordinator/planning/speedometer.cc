@@ -55,14 +55,15 @@ void Speedometer::take(WorkerId worker, WorkerId main,
 }
 
 void Speedometer::update(const Situation& situation, std::span<const Candidate> workers,
-                         const ClosedRound& closed, bool is_trial) {
+                         const ClosedRound& closed) {
+  const bool is_typical = rules_of(situation.activity).is_typical;
   if (const double kept = std::max(steps(), 0.0); kept < settled_.steps)  // The run has gone back.
     settled_ = {kept, settled_.seconds * kept / settled_.steps};
   compare_speeds(situation.batch.samples, workers);
   choose_whole(situation.batch.samples, workers);
   const auto trainers =
       std::ranges::count_if(closed.parts, [](const auto& part) { return part.second > 0; });
-  if (!start_ && (trainers > 1 || !is_trial)) {
+  if (!start_ && (trainers > 1 || is_typical)) {
     start_ = {steps(), earlier_.joining + seconds() - earlier_.run};
   } else if (trainers > 1) {
     const Script& script =
@@ -72,7 +73,7 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
   }
   extra_cost_ += closed.extra_cost;
   publish();
-  if (is_trial || !seconds_alone(situation, workers)) return;
+  if (!is_typical || !seconds_alone(situation, workers)) return;
   sums_ = sums();
   for (auto& [worker, script] : scripts_) script.new_side = 0;
 }

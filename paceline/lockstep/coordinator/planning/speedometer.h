@@ -23,9 +23,10 @@ class Speedometer {
   void begin(Time now);  // This coordinator assigns its first round.
   void take(WorkerId worker, WorkerId main, const std::optional<protocol::Report>& before,
             const protocol::Report& report, Time now);
-  // `workers` include those that are late or sit out. A trial's speeds count only until it ends.
+  // `workers` include those that are late or sit out. Speeds in untypical rounds count only for
+  // now.
   void update(const Situation& situation, std::span<const Candidate> workers,
-              const ClosedRound& closed, bool is_trial);
+              const ClosedRound& closed);
 
  private:
   // All times are in seconds.

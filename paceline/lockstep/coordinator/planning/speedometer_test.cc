@@ -25,7 +25,7 @@ double speedup_after(const std::optional<RunStats>& inherited) {
   progress.move_to({.trained = {{0, 60}}}, seconds(70));
   const Candidate workers[] = {{.time = sync::StepTime{0, 1}}};
   speedometer.take({0}, {0}, {}, {.alone = {1, kSecond}}, seconds(70));
-  speedometer.update({.batch = {.samples = 1}}, workers, {}, false);
+  speedometer.update({.batch = {.samples = 1}}, workers, {});
   return metrics.stats().split->speedup.value();
 }
 
@@ -59,7 +59,8 @@ struct TimedRun : ::testing::Test {
       stopwatch.end_lap(now += seconds(1), own_seconds);
       report();
       progress.move_to({.trained = {{0, 8 * ++step}}}, now);
-      speedometer.update({.batch = {.samples = 8}}, workers, {}, units != 4);
+      const Activity activity = units == 4 ? Activity::Train : Activity::Trial;
+      speedometer.update({.batch = {.samples = 8}, .activity = activity}, workers, {});
     }
   }
 

@@ -115,7 +115,7 @@ void Replayer::expect_stragglers(std::span<const Candidate> candidates, Plan& cu
   if (!is_possible()) return;
   for (const Candidate& candidate : candidates) {
     if (!job_.situation.late.contains(candidate.id)) continue;
-    current.shares.try_emplace(candidate.id, job_.script.units + 1);
+    current.shares.try_emplace(candidate.id, 0);
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }
 }

@@ -28,7 +28,7 @@ bool Joiners::can_join(WorkerId worker, WorkerId source) const {
 
 bool Joiners::is_far_behind(WorkerId worker) const {
   const auto bytes = static_cast<double>(log_.missed_bytes(worker));
-  const double round = job_.plan.step_seconds * std::max(1.0, static_cast<double>(job_.plan.steps));
+  const double round = job_.plan.step_seconds * static_cast<double>(job_.plan.steps);
   return bytes * run_.links.of(worker).seconds_per_byte > std::max(kShortBacklog, round);
 }
 

@@ -185,7 +185,7 @@ class MergeRules final : public RoundRules {
   Traits traits() const override { return {.has_unsent_steps = true}; }
 
   void prepare(Round& round) override {
-    run_.metrics.set_local_steps(std::max<std::uint64_t>(parts_.job.plan.steps, 1));
+    run_.metrics.set_local_steps(parts_.job.plan.steps);
     round.measures_mean = true;
     const WorkerId nearest = parts_.replication.transfers.nearest();
     // A remote forwarder would send the means over its link again.

@@ -32,7 +32,7 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backl
   protocol::Assign& assign = round.assign;
   assign.step = step_;
   assign.epoch = epoch_;
-  if (job_.plan.steps == 0) {
+  if (job_.activity() == Activity::Broadcast) {
     assign.steps = 0;
     return;
   }

@@ -92,6 +92,8 @@ struct Job {
   bool is_at_start(const Progress& progress) const {
     return !progress.has_begun() || progress.step() == script.phase.step;
   }
+  Activity activity() const { return situation.activity; }
+  std::uint64_t round_steps() const { return activity() == Activity::Broadcast ? 0 : plan.steps; }
 
   const protocol::Enroll script;
   Situation situation;

@@ -1,0 +1,78 @@
+#pragma once
+
+#include <cstdint>
+#include <span>
+
+#include "paceline/lockstep/planner/plan.h"
+
+// A plan says who computes what. An activity says what the plan's rounds are for. The run has one
+// activity at a time, and next_activity() chooses the next one.
+namespace paceline::core::lockstep {
+
+struct Candidate;
+
+// In the order of their priority.
+enum class Activity : std::uint8_t {
+  Audit,            // Some workers make readings, and the others take over their parts.
+  BackgroundAudit,  // One worker trains, while the others make readings in dry runs.
+  Broadcast,        // One worker merges without a step, which brings its weights to joiners.
+  FeedJournal,      // One worker trains, and sends its gradients for a straggler to replay.
+  TestRanks,        // A step without the gradient code shows whether the low ranks suffice.
+  Trial,            // Real steps measure new workers, which get cautious shares.
+  SaveCredit,       // Fewer workers train than the planner wants, until the time budget has credit.
+  Train,            // The planner's best plan trains.
+};
+
+struct ActivityRules {
+  // The rounds show how the run will go on. Only then do their speeds and shares last, and the user
+  // hears about the plan. Otherwise the scheduler plans again before each round.
+  bool is_typical;
+  // The activity outlasts a short load peak, during which another plan seems better.
+  bool is_patient;
+};
+
+constexpr ActivityRules rules_of(Activity activity) {
+  switch (activity) {
+    case Activity::Audit:
+    case Activity::Broadcast:
+    case Activity::TestRanks:
+    case Activity::Trial:
+      return {.is_typical = false, .is_patient = false};
+    case Activity::FeedJournal:
+      return {.is_typical = true, .is_patient = false};
+    case Activity::BackgroundAudit:
+    case Activity::SaveCredit:
+    case Activity::Train:
+      break;
+  }
+  return {.is_typical = true, .is_patient = true};
+}
+
+// A plan before its activity has adapted it.
+struct Suggestion {
+  enum class Source : std::uint8_t {
+    Planner,  // The best plan.
+    Budget,   // The best plan that the time budget allows, after it has refused a better one.
+    LowRank,  // The best plan without the user's gradient code.
+    Audits,   // The present plan, whose workers an audit needs.
+  };
+  Plan plan;
+  Source source = Source::Planner;
+};
+
+// What the audits and the workers that are behind need from the next rounds.
+struct Needs {
+  enum class Readings : std::uint8_t { None, InSteps, InBackground };
+  enum class CatchUp : std::uint8_t { None, Gradients, Merge };
+
+  Readings readings = Readings::None;
+  CatchUp catch_up = CatchUp::None;
+};
+
+Activity next_activity(const Suggestion& suggestion, std::span<const Candidate> candidates,
+                       Needs needs);
+
+// Says whether the plan's shares are a guess, because one of its workers is not measured yet.
+bool needs_trial(const Plan& plan, std::span<const Candidate> candidates);
+
+}  // namespace paceline::core::lockstep

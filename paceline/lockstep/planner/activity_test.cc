@@ -1,0 +1,32 @@
+#include "paceline/lockstep/planner/activity.h"
+
+#include <gtest/gtest.h>
+
+#include "paceline/lockstep/planner/situation.h"
+
+namespace paceline::core::lockstep::activity_test {
+
+// Each step adds a reason that overrules all earlier ones.
+TEST(Activities, TheMostUrgentOneComesNext) {
+  std::vector<Candidate> workers{{.id = {0}, .is_on_trial = false}, {.id = {1}}};
+  Suggestion suggestion{{.mode = protocol::Mode::Exact, .shares = {{workers[0].id, 4}}}};
+  Needs needs{.catch_up = Needs::CatchUp::Gradients};
+  const auto next = [&] { return next_activity(suggestion, workers, needs); };
+  EXPECT_EQ(next(), Activity::Train);
+  suggestion.source = Suggestion::Source::Budget;
+  EXPECT_EQ(next(), Activity::SaveCredit);
+  suggestion.plan.shares[workers[1].id] = 4;
+  EXPECT_EQ(next(), Activity::Trial);
+  suggestion.source = Suggestion::Source::LowRank;
+  EXPECT_EQ(next(), Activity::TestRanks);
+  suggestion.plan.mode = protocol::Mode::Alone;
+  EXPECT_EQ(next(), Activity::FeedJournal);
+  needs.catch_up = Needs::CatchUp::Merge;
+  EXPECT_EQ(next(), Activity::Broadcast);
+  needs.readings = Needs::Readings::InBackground;
+  EXPECT_EQ(next(), Activity::BackgroundAudit);
+  needs.readings = Needs::Readings::InSteps;
+  EXPECT_EQ(next(), Activity::Audit);
+}
+
+}  // namespace paceline::core::lockstep::activity_test
