@@ -61,39 +61,60 @@ bool keeps_the_result(const Roster& roster, WorkerId worker, const BestReplica& 
          (!roster.is_remote(worker) || std::ranges::count_if(roster.present(), has_it) == 1);
 }
 
-// Workers go if their script has ended or was told to leave, but not with the only good replica.
-BarrierAction release_departing(const BarrierView& view) {
-  const Roster& roster = view.roster;
-  const BestReplica& best = *view.best;
-  // If the last merge was lost, the best replica has more parts of the same steps than the ended
-  // scripts.
-  const bool is_trained = trained_by(best) > 0 && (view.ends.trained >= trained_by(best) ||
-                                                   view.ends.step == best.position.step);
-  if (!view.ends.is_complete && !view.loop && is_trained) return {Next::Complete};
-  // While the main worker and another one stay with the best replica, the shutdown fetches it,
-  // once.
+// If the last merge was lost, the best replica has more parts of the same steps than the ended
+// scripts. So an equal step is enough.
+bool have_scripts_ended_at(const ScriptEnds& ends, const BestReplica& best) {
+  if (trained_by(best) == 0) return false;
+  return ends.trained >= trained_by(best) || ends.step == best.position.step;
+}
+
+bool is_due_to_go(const BarrierView& view, WorkerId worker) {
+  const Member& member = view.roster.at(worker);
+  if (member.is_leaving) return true;
+  return worker != view.roster.main() && (member.has_ended() || view.ends.is_complete);
+}
+
+// While the main worker and another one stay with the best replica, the shutdown fetches it, once.
+bool is_kept_by_two(const Roster& roster, const BestReplica& best) {
   const Member* const main = roster.find(roster.main());
-  const bool is_kept = main != nullptr && main->has_weights(best.position) && !main->is_leaving &&
-                       std::ranges::any_of(roster.present(), [&](WorkerId id) {
-                         return has_ended_with(roster, id, best);
-                       });
+  if (main == nullptr || main->is_leaving || !main->has_weights(best.position)) return false;
+  return std::ranges::any_of(roster.present(),
+                             [&](WorkerId id) { return has_ended_with(roster, id, best); });
+}
+
+bool may_have_last_copy(const BarrierView& view, const Member& member) {
+  if (!member.has_weights(view.best->position)) return false;
+  if (view.copies.has_best || is_kept_by_two(view.roster, *view.best)) return false;
+  // If this script has ended, the others with its weights are about to end too.
+  return !view.loop || member.has_ended();
+}
+
+bool awaits_next_training(const BarrierView& view, const Member& member) {
+  if (!view.job.script.phase.lingers || view.roster.find(view.roster.main()) == nullptr)
+    return false;
+  return member.has_ended() && member.report->is_sound && !member.is_leaving;
+}
+
+BarrierAction release_departing(const BarrierView& view) {
+  if (!view.ends.is_complete && !view.loop && have_scripts_ended_at(view.ends, *view.best))
+    return {Next::Complete};
   std::set<WorkerId> staying;
-  for (const auto& [worker, member] : roster.all()) {
-    // A worker that comes back may have the last model, so its report comes first.
-    if (!member.report) continue;
-    const bool has_ended = member.has_ended();
-    const bool is_done = worker != roster.main() && (has_ended || view.ends.is_complete);
-    if (!member.is_leaving && !is_done) continue;
-    const bool may_be_last = member.has_weights(best.position) && (!view.loop || has_ended);
-    if (may_be_last && !is_kept && !view.copies.has_best) {
-      if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
-      if (view.loop) continue;
-      return {Next::Wait};
+  for (const WorkerId worker : view.roster.present()) {
+    switch (leave_case_of(view, worker)) {
+      case LeaveCase::Unreported:
+      case LeaveCase::Needed:
+        break;
+      case LeaveCase::HasLastCopy:
+        if (!view.copies.is_fetching) return {Next::Fetch, {worker}};
+        if (!view.loop) return {Next::Wait};
+        break;  // The others go on during the fetch.
+      case LeaveCase::Lingers:
+      case LeaveCase::KeepsResult:
+        staying.insert(worker);
+        break;
+      case LeaveCase::Free:
+        return {Next::Release, {worker}};
     }
-    const bool lingers = has_ended && !member.is_leaving && member.report->is_sound &&
-                         main != nullptr && view.job.script.phase.lingers;
-    if (!lingers && !keeps_the_result(roster, worker, best)) return {Next::Release, {worker}};
-    staying.insert(worker);
   }
   return {Next::Enter, staying};
 }
@@ -232,6 +253,16 @@ BarrierAction decide(const BarrierView& view) {
   if (view.stage == Stage::Main) return serve_main(view);
   if (view.stage == Stage::Plan) return is_epoch_over(view) ? end_epoch(view) : gather(view);
   return start_plan(view);
+}
+
+LeaveCase leave_case_of(const BarrierView& view, WorkerId worker) {
+  const Member& member = view.roster.at(worker);
+  if (!member.report) return LeaveCase::Unreported;
+  if (!is_due_to_go(view, worker)) return LeaveCase::Needed;
+  if (may_have_last_copy(view, member)) return LeaveCase::HasLastCopy;
+  if (awaits_next_training(view, member)) return LeaveCase::Lingers;
+  if (keeps_the_result(view.roster, worker, *view.best)) return LeaveCase::KeepsResult;
+  return LeaveCase::Free;
 }
 
 // A worker that has dropped out of the plan may still have the best replica.

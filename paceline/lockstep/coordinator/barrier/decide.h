@@ -102,6 +102,18 @@ struct BarrierAction {
 
 BarrierAction decide(const BarrierView& view);
 
+// Whether a member may leave at a barrier. The first case that fits counts, and only Free leaves.
+enum class LeaveCase : std::uint8_t {
+  Unreported,   // It may have come back with the last model, so its report comes first.
+  Needed,       // It was not told to leave, and it still trains or runs the main script.
+  HasLastCopy,  // The best replica could be lost with it, so the coordinator fetches that first.
+  Lingers,      // Its training has ended, and the main script may begin another one.
+  KeepsResult,  // Its script has ended with the last model, which is not saved yet.
+  Free,
+};
+
+LeaveCase leave_case_of(const BarrierView& view, WorkerId worker);  // The view must have `best`.
+
 // Returns the workers whose reports a barrier must await.
 std::set<WorkerId> unsettled(const Roster& roster);
 // Returns the stragglers that have not reported.

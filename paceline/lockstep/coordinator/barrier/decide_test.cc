@@ -41,6 +41,63 @@ TEST_F(DecideTest, AWorkerWithTheOnlyReplicaGivesItBeforeItGoes) {
   EXPECT_EQ(at(Stage::Departures).kind, Kind::Release);
 }
 
+TEST_F(DecideTest, TheFirstCaseThatFitsSaysWhetherAWorkerMayLeave) {
+  enum Fact : unsigned {
+    Silent = 1,
+    Leaving = 2,
+    Ended = 4,
+    Unsound = 8,
+    Complete = 16,
+    Fetched = 32,
+    Lingering = 64
+  };
+  struct Row {
+    WorkerId worker;
+    std::uint64_t step;  // The others are at step 5.
+    unsigned facts;
+    LeaveCase expected;
+  };
+  const std::vector<Row> rows = {
+      {kThird, 5, Silent | Leaving, LeaveCase::Unreported},
+      {kThird, 5, 0, LeaveCase::Needed},
+      {kMain, 5, Ended | Complete, LeaveCase::Needed},
+      {kThird, 6, Leaving, LeaveCase::HasLastCopy},
+      {kThird, 5, Ended | Leaving, LeaveCase::HasLastCopy},
+      {kThird, 6, Ended | Lingering, LeaveCase::HasLastCopy},
+      {kThird, 5, Ended | Lingering, LeaveCase::Lingers},
+      {kThird, 4, Ended | Lingering, LeaveCase::Lingers},
+      {kThird, 5, Ended, LeaveCase::KeepsResult},
+      {kThird, 6, Ended | Fetched, LeaveCase::KeepsResult},
+      {kMain, 5, Leaving, LeaveCase::Free},
+      {kThird, 6, Leaving | Fetched, LeaveCase::Free},
+      {kThird, 4, Ended, LeaveCase::Free},
+      {kThird, 4, Complete, LeaveCase::Free},
+      {kThird, 4, Ended | Lingering | Unsound, LeaveCase::Free},
+      {kThird, 4, Ended | Lingering | Leaving, LeaveCase::Free},
+  };
+  for (const Row& row : rows) {
+    const auto has = [&](Fact fact) { return (row.facts & fact) != 0; };
+    Member& member = roster.edit(row.worker);
+    const Member before = member;
+    member.is_leaving = has(Leaving);
+    member.report = at_step(row.step);
+    member.report->has_ended = has(Ended);
+    member.report->is_sound = !has(Unsound);
+    if (has(Silent)) member.report.reset();
+    ends.is_complete = has(Complete);
+    protocol::Enroll script = job.script;
+    script.phase.lingers = has(Lingering);
+    const Job phase(script, run);
+    BarrierView scene{.roster = roster, .progress = run.progress, .job = phase, .ends = ends};
+    scene.best = find_best_replica(roster, job.plan, std::nullopt);
+    scene.loop = find_loop(scene);
+    scene.copies.has_best = has(Fetched);
+
+    EXPECT_EQ(leave_case_of(scene, row.worker), row.expected) << "row " << &row - rows.data();
+    member = before;
+  }
+}
+
 TEST_F(DecideTest, ALateMainWorkerHoldsUpOnlyASyncPoint) {
   mark_late(kMain);
   EXPECT_EQ(at(Stage::Main).kind, Kind::Proceed);
