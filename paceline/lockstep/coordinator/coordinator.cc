@@ -336,50 +336,67 @@ void Coordinator::advance() {
   if (is_finished_) return;
   if (const auto stop = startup_.advance(training_.has_value(), shutdown_.has_value()))
     return finish(*stop);
-  if (startup_.is_over() && !phases_.is_gathering()) training_->advance();
+  if (has_gathered()) training_->advance();
   const Progress& progress = run_.progress;
   if (progress.has_begun() && run_.options.budget > 0 && progress.batches() >= run_.options.budget)
     end({ExitCode::Ok, "the budget is trained"});
   if (progress.failure()) end(*progress.failure());
-  if (awaits_a_reboot()) return run_.liveness.restart_clock();
-  if (run_.liveness.is_deserted() && !startup_.awaits_a_machine()) {
-    const bool is_complete = training_ && training_->ends().is_complete;
-    // The agent of a machine that is back may report its script's end before the worker has a link.
-    const bool needs_a_worker = !is_complete && (!shutdown_ || shutdown_->needs_result());
-    if (needs_a_worker && run_.liveness.await_lost_machine()) {
-      if (shutdown_) shutdown_->restart_clock();
-      return;
-    }
-    if (startup_.is_over() || run_.liveness.awaited().empty()) {
-      Stop stop = deserted_stop(run_.stats, phases_);
-      stop.why += rejoin_.advice();
-      end(is_complete ? Stop{ExitCode::Ok, "the scripts have ended"} : stop);
+  if (run_.liveness.is_deserted()) return advance_deserted();
+  rejoin_.reset();
+  advance_shutdown();
+}
+
+void Coordinator::advance_deserted() {
+  for (const Remedy remedy : remedies_for(start_stage(), work_stage())) {
+    switch (remedy) {
+      case Remedy::AwaitReboot:
+        if (!rejoin_.holds(run_.out)) continue;
+        return run_.liveness.restart_clock();
+      case Remedy::AwaitLostMachine:
+        if (!run_.liveness.await_lost_machine()) continue;
+        if (shutdown_) shutdown_->restart_clock();
+        return;
+      case Remedy::AwaitStartup:
+        return advance_shutdown();
+      case Remedy::Succeed:
+        end({ExitCode::Ok, "the scripts have ended"});
+        return advance_shutdown();
+      case Remedy::Fail: {
+        Stop stop = deserted_stop(run_.stats, phases_);
+        stop.why += rejoin_.advice();
+        end(std::move(stop));
+        return advance_shutdown();
+      }
     }
   }
-  if (!shutdown_ || (training_ && (!startup_.is_over() || phases_.is_gathering()))) return;
+}
+
+void Coordinator::advance_shutdown() {
+  if (!shutdown_ || (training_ && !has_gathered())) return;
   const auto stop =
       training_ ? shutdown_->advance(*training_) : shutdown_->advance_without_script();
   if (stop) finish(*stop);
 }
 
-// A machine that reboots cannot join a run that ends, or reach a later training of the script.
-bool Coordinator::awaits_a_reboot() {
-  if (!run_.liveness.is_deserted()) {
-    rejoin_.reset();
-    return false;
-  }
-  const bool has_trained = run_.progress.has_begun() || run_.options.history.term > 0;
-  const bool is_over = shutdown_ || (training_ && training_->ends().is_complete);
-  return has_trained && !is_over && phases_.current().training == 0 && rejoin_.holds(run_.out);
+StartStage Coordinator::start_stage() const {
+  if (startup_.awaits_a_machine()) return StartStage::AwaitsMachine;
+  if (startup_.is_over() || run_.liveness.awaited().empty()) return StartStage::AwaitsNobody;
+  return StartStage::AwaitsWorkers;
+}
+
+WorkStage Coordinator::work_stage() const {
+  if (training_ && training_->ends().is_complete) return WorkStage::Complete;
+  if (shutdown_) return shutdown_->needs_result() ? WorkStage::NeedsResult : WorkStage::Stopping;
+  if (!has_trained()) return WorkStage::Untrained;
+  return phases_.current().training == 0 ? WorkStage::FirstTraining : WorkStage::LaterTraining;
 }
 
 void Coordinator::on(const StopRequested& request) {
   const Stop stop{
       .exit_code = request.exit_code, .why = request.why, .cause = StopCause::Requested};
   if (shutdown_ && is_forced_stop(shutdown_->reason(), stop)) return finish(forced_stop());
-  // The workers of an earlier coordinator have a model, which must be saved.
-  const bool has_trained = run_.progress.has_begun() || run_.options.history.term > 0;
-  if (!has_trained && !(startup_.is_over() && stop.exit_code == ExitCode::Ok)) return finish(stop);
+  if (!has_trained() && !(startup_.is_over() && stop.exit_code == ExitCode::Ok))
+    return finish(stop);
   if (shutdown_) shutdown_->overrule(stop);
   end(stop);
 }

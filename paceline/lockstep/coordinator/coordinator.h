@@ -6,6 +6,7 @@
 
 #include "paceline/core/hang_detector.h"
 #include "paceline/core/rejoin_wait.h"
+#include "paceline/lockstep/coordinator/desertion.h"
 #include "paceline/lockstep/coordinator/phases.h"
 #include "paceline/lockstep/coordinator/shutdown.h"
 #include "paceline/lockstep/coordinator/startup.h"
@@ -50,7 +51,13 @@ class Coordinator {
   Status admit(const protocol::Enroll& script);
   void remove(WorkerId worker, std::optional<Failure> failure);
   void advance();
-  bool awaits_a_reboot();
+  void advance_deserted();
+  void advance_shutdown();
+  StartStage start_stage() const;
+  WorkStage work_stage() const;
+  bool has_gathered() { return startup_.is_over() && !phases_.is_gathering(); }
+  // The workers of an earlier coordinator have a model, which must be saved.
+  bool has_trained() const { return run_.progress.has_begun() || run_.options.history.term > 0; }
   void end(Stop reason);
   void finish(const Stop& stop);
   void end_if_stalled();
