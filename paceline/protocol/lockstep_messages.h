@@ -426,9 +426,14 @@ struct Abandon {
   bool operator==(const Abandon&) const = default;
 };
 
-// From the coordinator, this asks a worker to report when its script wants work again, for example
-// after the run has gone on without it. It counts as an empty round, which that report releases.
-// From a worker, it says that the script has begun this round.
+// A worker tells the coordinator that its script has begun this round.
+struct Begun {
+  std::uint64_t round = 0;
+  bool operator==(const Begun&) const = default;
+};
+
+// The coordinator asks a worker to report when its script wants work again, for example after the
+// run has gone on without it. The call counts as an empty round, which that report releases.
 struct RollCall {
   std::uint64_t round = 0;
   bool operator==(const RollCall&) const = default;

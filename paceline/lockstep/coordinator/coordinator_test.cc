@@ -254,7 +254,7 @@ Input nonsense(Rng& rng, NodeId node, const protocol::Assign& round, BufferPool&
     case 11:
       return TimerFired{TimerId::Tick};
     case 12:
-      return below(8) > 0 ? from(node, protocol::RollCall{round.round})
+      return below(8) > 0 ? from(node, protocol::Begun{round.round})
                           : from(node, protocol::Goodbye{});
     default:
       return from(node, protocol::Report{.finished = near(round.round),

@@ -40,7 +40,7 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
       take(member, what);
     } else if constexpr (std::same_as<Message, protocol::SharedEvaluation>) {
       relay_evaluation(member, payload);
-    } else if constexpr (std::same_as<Message, protocol::RollCall>) {
+    } else if constexpr (std::same_as<Message, protocol::Begun>) {
       rounds_.take(member, what);
     } else if constexpr (requires { scheduler_.take(member, what); }) {
       scheduler_.take(member, what);

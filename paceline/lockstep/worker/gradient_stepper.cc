@@ -13,7 +13,7 @@ Action GradientStepper::begin_step() {
   // Exact steps need no base for merges. But keep it during an audit, whose steps may show that the
   // run should merge.
   script_.merger.reset(assign().audit.number != 0 ? script_.merger.id() : 0);
-  if (exchange_->has_peers()) out_.send(kCoordinator, protocol::RollCall{assign().round});
+  if (exchange_->has_peers()) out_.send(kCoordinator, protocol::Begun{assign().round});
   // The step's time counts from when it could have begun. So a wait for a CPU core counts as work,
   // and an overloaded machine gets a smaller share.
   step_->began = std::max(script_.step_ended, assigned_);

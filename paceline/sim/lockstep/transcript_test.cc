@@ -32,6 +32,7 @@ std::string fields(const protocol::Range& it) {
 std::string fields(const protocol::Enroll& it) { return cat(" batch=", it.units); }
 std::string fields(const protocol::Mean& it) { return cat(" round=", it.exchange.round); }
 std::string fields(const protocol::Abandon& it) { return cat(" round=", it.round); }
+std::string fields(const protocol::Begun& it) { return cat(" round=", it.round); }
 std::string fields(const protocol::RollCall& it) { return cat(" round=", it.round); }
 std::string fields(const protocol::Report& it) { return cat(" next_step=", it.position.step); }
 std::string fields(const protocol::ReplicaOffer& it) {

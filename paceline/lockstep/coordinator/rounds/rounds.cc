@@ -161,9 +161,9 @@ void Rounds::count_backlog(const protocol::Position& position) {
   if (!traits_.has_unsent_steps) run_.progress.count_backlog(position);
 }
 
-void Rounds::take(WorkerId worker, const protocol::RollCall& call) {
-  parts_.all_reduce.begins_round(worker, call.round);
-  if (Round* const round = open_.find(worker, {call.round})) {
+void Rounds::take(WorkerId worker, const protocol::Begun& begun) {
+  parts_.all_reduce.begins_round(worker, begun.round);
+  if (Round* const round = open_.find(worker, {begun.round})) {
     round->shares[worker].has_begun = true;
     round->shares[worker].began = run_.out.now();
   }

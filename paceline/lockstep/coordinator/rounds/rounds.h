@@ -47,7 +47,7 @@ class Rounds {
   void cancel() { open_.cancel(); }
   void drop(WorkerId worker);  // Removes the worker from all open rounds.
 
-  void take(WorkerId worker, const protocol::RollCall& call);  // Its script begins the round.
+  void take(WorkerId worker, const protocol::Begun& begun);
   void take(WorkerId worker, const protocol::Report& report);
   // Ends the exchanges that are complete, and returns the rounds that all workers have reported.
   std::vector<ClosedRound> advance();
