@@ -533,10 +533,14 @@ struct ReplicaOffer {
   bool operator==(const ReplicaOffer&) const = default;
 };
 // A spare is a replica that a worker keeps without loading it, in case the hosts that train are
-// lost. The worker says which one it has. The coordinator sends null to make it drop the spare.
+// lost. The worker tells the coordinator which spare it has, if any.
 struct Spare {
   std::optional<Position> position;
   bool operator==(const Spare&) const = default;
+};
+// The coordinator tells a worker to drop its spare. The worker answers with an empty Spare.
+struct DropSpare {
+  bool operator==(const DropSpare&) const = default;
 };
 
 // The payload has what the main script's framework has decided, such as its best model. The

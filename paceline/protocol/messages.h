@@ -29,7 +29,7 @@ using MessageVariant = std::variant<
     Copy, CommitMarker, Enroll, Probe, Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver,
     FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
     Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit, Merged, Decisions,
-    Rebase, Group, Sketch, PushBucket, ScriptTiming, Costs, SharedEvaluation, Begun>;
+    Rebase, Group, Sketch, PushBucket, ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -41,7 +41,7 @@ void StateTransfer::take(const protocol::FetchReplica& fetch) {
   }
 }
 
-void StateTransfer::take(const protocol::Spare&) {
+void StateTransfer::drop_spare() {
   spare_.reset();
   if (!has_delivery()) incoming_.reset();
   out_.send(kCoordinator, protocol::Spare{});

@@ -25,7 +25,7 @@ class StateTransfer {
   bool take(const protocol::Chunk& chunk, const Payload& payload);
   void take(const protocol::ChunksTaken& taken);
   void take(const protocol::FetchReplica& fetch);
-  void take(const protocol::Spare& spare);
+  void drop_spare();
 
   std::optional<Action> wanted_snapshot() const;
   void give(Action snapshot, Replica replica);  // Sends the replica if it has all that is wanted.

@@ -119,7 +119,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       },
       [&](const protocol::FetchReplica& fetch) { transfer.take(fetch); },
       [&](const protocol::ChunksTaken& taken) { transfer.take(taken); },
-      [&](const protocol::Spare& spare) { transfer.take(spare); },
+      [&](const protocol::DropSpare&) { transfer.drop_spare(); },
       [&](const protocol::Decisions&) { link_.receive_decisions(payload); },
       [&](const protocol::SharedEvaluation&) { link_.receive_evaluation(payload); },
       [&](const protocol::Probe& probe) { link_.out().send(kCoordinator, probe, payload); },

@@ -139,7 +139,7 @@ void StateTransfers::distrust(WorkerId worker) {
   if (!snapshots_.distrust(worker)) return;
   for (const WorkerId keeper : run_.roster.present()) {
     if (spares_.erase(keeper) > 0 || is_sending(keeper))
-      run_.out.send(worker_node(keeper), protocol::Spare{});
+      run_.out.send(worker_node(keeper), protocol::DropSpare{});
   }
 }
 
