@@ -163,24 +163,52 @@ struct Route {
   std::uint32_t attempt = 0;
   std::uint32_t workers = 1;        // Number of workers that send their vectors.
   std::vector<NodeId> owners = {};  // [slices] Each is an aggregator or the coordinator.
-  std::uint64_t group = 0;          // The Group that all-reduces the gradients, or 0.
+  std::uint64_t group = 0;          // Id of the group that all-reduces the gradients, or 0.
   bool operator==(const Route&) const = default;
 };
 
-// The coordinator invites a worker to a process group of torch.distributed, and again when it knows
-// the store's address. Rank 0 answers with that address. Each member reports when the group has
-// formed. Any other answer ends the group, and so does an invitation with the id 0.
-struct Group {
+// The coordinator invites a worker to a process group of torch.distributed. The worker leaves any
+// other group. The next five messages follow the group to its end.
+struct Invitation {
   std::uint64_t id = 0;
   std::uint32_t rank = 0;
   std::uint32_t size = 0;
   std::string backend = {};
-  bool is_local = false;                // The members listen only on loopback.
-  std::vector<std::string> hosts = {};  // IP addresses of the store, the most likely one first.
+  bool is_local = false;  // The members listen only on loopback.
+  bool operator==(const Invitation&) const = default;
+};
+
+// Rank 0 says where the group's store listens. The coordinator passes this on to the other members.
+struct GroupStore {
+  std::uint64_t id = 0;
+  std::vector<std::string> hosts = {};  // IP addresses, the most likely one first.
   std::uint32_t port = 0;
+  bool operator==(const GroupStore&) const = default;
+};
+
+// A member has passed a test all-reduce.
+struct GroupFormed {
+  std::uint64_t id = 0;
+  bool operator==(const GroupFormed&) const = default;
+};
+
+// A member's backend has failed. The coordinator ends the group, and pauses before the next one.
+struct GroupFailed {
+  std::uint64_t id = 0;
   std::string problem = {};
-  bool has_formed = false;  // The member has passed a test all-reduce.
-  bool operator==(const Group&) const = default;
+  bool operator==(const GroupFailed&) const = default;
+};
+
+// A member cannot use the group, because its last all-reduce was never committed. The coordinator
+// ends the group, and may form the next one at once.
+struct GroupBusy {
+  std::uint64_t id = 0;
+  bool operator==(const GroupBusy&) const = default;
+};
+
+// The coordinator tells a member that its group has ended.
+struct LeaveGroup {
+  bool operator==(const LeaveGroup&) const = default;
 };
 
 // The result of an Audit. Of two results, the later one in this list holds.

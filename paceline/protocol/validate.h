@@ -227,9 +227,11 @@ inline std::string_view validate(const Sketch& sketch) {
 inline std::string_view validate(const Placement& placement) {
   return require(placement.backend.size() <= 64, "a text that is too long");
 }
-inline std::string_view validate(const Group& group) {
-  return require(group.hosts.size() <= 64 && group.problem.size() <= 2000,
-                 "a text that is too long");
+inline std::string_view validate(const GroupStore& store) {
+  return require(store.hosts.size() <= 64, "too many addresses");
+}
+inline std::string_view validate(const GroupFailed& failed) {
+  return require(failed.problem.size() <= 2000, "a text that is too long");
 }
 inline std::string_view validate(const Slicing& slicing) {
   for (const std::uint32_t slice : slicing.slices) {

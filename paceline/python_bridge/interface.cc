@@ -84,7 +84,8 @@ json functions() {
   PACELINE_FUNCTION(paceline_lockstep_offer);
   PACELINE_FUNCTION(paceline_lockstep_gathered);
   PACELINE_FUNCTION(paceline_lockstep_group);
-  PACELINE_FUNCTION(paceline_lockstep_answer_group);
+  PACELINE_FUNCTION(paceline_lockstep_group_store);
+  PACELINE_FUNCTION(paceline_lockstep_group_failed);
   PACELINE_FUNCTION(paceline_lockstep_group_formed);
   PACELINE_FUNCTION(paceline_lockstep_drain);
   PACELINE_FUNCTION(paceline_lockstep_ending);
@@ -135,7 +136,7 @@ json records() {
   all["Audit"] = protocol::Audit{};
   all["Auditing"] = protocol::Auditing{};
   all["AuditTask"] = protocol::Audit::Task{};
-  all["Invitation"] = protocol::invitation_of({}, false);
+  all["Invitation"] = protocol::invitation_of({}, {}, false);
   all["PartRule"] = protocol::PartRule{};
   all["Phase"] = protocol::ScriptPhase{};
   all["Placement"] = protocol::Placement{};

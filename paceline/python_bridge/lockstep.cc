@@ -651,27 +651,26 @@ void paceline_lockstep_gathered() {
 const char* paceline_lockstep_group() {
   thread_local std::string text;
   shared->use([](Worker& worker) {
-    text = invitation_of(worker.script().group, shared->may_spread())
+    text = invitation_of(worker.script().group, worker.script().store, shared->may_spread())
                .dump(-1, ' ', true, nlohmann::json::error_handler_t::replace);
   });
   return text.c_str();
 }
 
-void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const char* problem) {
+void paceline_lockstep_group_store(std::uint64_t id, std::uint32_t port) {
   constexpr std::size_t kMostHosts = 16;
-  shared->use([&](Worker& worker) {
-    paceline::protocol::Group news{
-        .id = id, .hosts = paceline::os::own_hosts(), .port = port, .problem = problem};
-    news.hosts.resize(std::min(news.hosts.size(), kMostHosts));
-    if (worker.link().is_up()) worker.link().out().send(paceline::kCoordinator, std::move(news));
-  });
+  paceline::protocol::GroupStore store{id, paceline::os::own_hosts(), port};
+  store.hosts.resize(std::min(store.hosts.size(), kMostHosts));
+  shared->use([&](Worker& worker) { worker.link().send(store); });
+}
+
+void paceline_lockstep_group_failed(std::uint64_t id, const char* problem) {
+  const paceline::protocol::GroupFailed failed{id, problem};
+  shared->use([&](Worker& worker) { worker.link().send(failed); });
 }
 
 void paceline_lockstep_group_formed(std::uint64_t id) {
-  shared->use([&](Worker& worker) {
-    const paceline::protocol::Group news{.id = id, .has_formed = true};
-    if (worker.link().is_up()) worker.link().out().send(paceline::kCoordinator, news);
-  });
+  shared->use([&](Worker& worker) { worker.link().send(paceline::protocol::GroupFormed{id}); });
 }
 
 void paceline_lockstep_drain() {

@@ -88,9 +88,10 @@ int paceline_lockstep_await_mean(double* weight, double seconds);
 int paceline_lockstep_begin_collective();
 void paceline_lockstep_offer(double weight, double norm);  // Sleeps for the step floor too.
 void paceline_lockstep_gathered();
-// Any thread may call these three. The first returns the last protocol::Group as JSON.
+// Any thread may call these four. The first returns the last protocol::Invitation as JSON.
 const char* paceline_lockstep_group();
-void paceline_lockstep_answer_group(std::uint64_t id, std::uint32_t port, const char* problem);
+void paceline_lockstep_group_store(std::uint64_t id, std::uint32_t port);
+void paceline_lockstep_group_failed(std::uint64_t id, const char* problem);
 void paceline_lockstep_group_formed(std::uint64_t id);
 
 // The worker is to leave the run after the step that it is in. Any thread may call this.

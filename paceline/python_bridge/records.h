@@ -84,9 +84,11 @@ inline void to_json(nlohmann::json& object, const Audit& audit) {
   object = {{"number", number}, {"tasks", tasks}};
 }
 
-// Only a worker's answer has `problem` and `has_formed`.
-inline nlohmann::json invitation_of(const Group& group, bool may_spread) {
-  const auto& [id, rank, size, backend, is_local, hosts, port, problem, has_formed] = group;
+// Python's Invitation also has the address of its group's store, once that has arrived.
+inline nlohmann::json invitation_of(const Invitation& group, const GroupStore& store,
+                                    bool may_spread) {
+  const auto& [id, rank, size, backend, is_local] = group;
+  const auto [store_id, hosts, port] = store.id == id ? store : GroupStore{};
   return {{"id", id},
           {"rank", rank},
           {"size", size},

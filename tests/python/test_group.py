@@ -17,7 +17,7 @@ def group_with(monkeypatch, backend, may_spread=False, **variables):
     monkeypatch.delattr(torch.distributed, "ProcessGroupNCCL2", raising=False)
     monkeypatch.setattr(os, "environ", os.environ | variables)
     invitation = Invitation(1, 0, 1, "NCCL", True, may_spread=may_spread)
-    return Group(invitation, torch.device("cpu"), lambda: invitation, print, print)
+    return Group(invitation, torch.device("cpu"), lambda: invitation, print, print, print)
 
 
 def test_a_call_that_the_run_has_given_up_is_aborted_without_the_script(monkeypatch):
@@ -65,7 +65,7 @@ def test_a_group_has_the_default_class_and_mode_of_its_pytorch(monkeypatch, vers
     monkeypatch.setattr(torch, "__version__", type(torch.__version__)(version))
     monkeypatch.setattr(os, "environ", os.environ | variables)
     invitation = Invitation(1, 0, 1, "NCCL", True)
-    group = Group(invitation, torch.device("cpu"), lambda: invitation, print, lambda: news.put("formed"))
+    group = Group(invitation, torch.device("cpu"), lambda: invitation, print, lambda: news.put("formed"), print)
     assert news.get(timeout=DEADLINE) and group.backend is classes[expected].return_value
     assert "TORCH_NCCL_USE_COMM_NONBLOCKING" not in os.environ
     group.close()

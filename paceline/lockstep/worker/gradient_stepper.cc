@@ -72,7 +72,7 @@ bool GradientStepper::begin_collective() {
   const std::uint64_t group = assign().route.group;
   if (group == 0 || group != script_.group.id || open_.encoder || has_outcome()) return false;
   open_.is_collective = std::exchange(script_.busy_group, group) != group;
-  if (!open_.is_collective) out_.send(kCoordinator, protocol::Group{group});
+  if (!open_.is_collective) out_.send(kCoordinator, protocol::GroupBusy{group});
   return open_.is_collective;
 }
 

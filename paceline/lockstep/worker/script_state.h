@@ -101,8 +101,9 @@ struct ScriptState {
   protocol::Position position;
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.
   Assignment assignment;
-  protocol::Commit commit;  // Of the last mean gradient.
-  protocol::Group group;    // The last invitation. The script leaves any other group.
+  protocol::Commit commit;     // Of the last mean gradient.
+  protocol::Invitation group;  // The script leaves any other group.
+  protocol::GroupStore store;  // The last one, which may belong to an earlier group.
   // A group in which the script has begun an all-reduce that is not committed. The backend would
   // match the next one with the wrong call of the others.
   std::uint64_t busy_group = 0;

@@ -96,7 +96,9 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       [&](const protocol::Mean& mean) {
         require(exchanger.take(kCoordinator, mean, payload), "a mean does not fit this model");
       },
-      [&](const protocol::Group& group) { script().group = group; },
+      [&](const protocol::Invitation& invitation) { script().group = invitation; },
+      [&](const protocol::GroupStore& store) { script().store = store; },
+      [&](const protocol::LeaveGroup&) { script().group = {}; },
       [&](const protocol::Merged& merged) {
         require(script().merger.take(merged, payload), "a merge does not fit this model");
       },

@@ -27,7 +27,7 @@ _LOOPBACK = "127.0.0.1"
 
 
 class Invitation(NamedTuple):
-    """The fields of `protocol::Group`, and one setting of the run."""
+    """The fields of `protocol::Invitation` and `protocol::GroupStore`, and one setting of the run."""
 
     id: int
     rank: int
@@ -85,8 +85,8 @@ def _configure_nccl(own: Invitation) -> None:
 class Group:
     """One thread forms the group, and tests it with a small all-reduce. Another one aborts and frees it after `close`.
 
-    `invitation` returns the newest invitation. `answer` tells the run the store's port, or else a problem. `backend` is None until
-    the group is proven, which `on_formed` tells the run. Its user sets `has_outcome`, which says whether the open exchange is over.
+    `invitation` returns the newest invitation. The three callbacks tell the run the store's port, that the group is proven,
+    or a problem. `backend` is None until the group is proven. Its user sets `has_outcome`, which says whether the open exchange is over.
     """
 
     def __init__(
@@ -94,14 +94,16 @@ class Group:
         first: Invitation,
         device: torch.device,
         invitation: Callable[[], Invitation],
-        answer: Callable[[int, str], object],
+        on_store: Callable[[int], object],
         on_formed: Callable[[], object],
+        on_failed: Callable[[str], object],
     ):
         self.device = device
         self.backend: Any = None
         self.calls: list[Any] = []  # All-reduces that have not ended.
         self.has_outcome: Callable[[], bool] = lambda: False
-        self._own, self._invitation, self._answer, self._on_formed = first, invitation, answer, on_formed
+        self._own, self._invitation = first, invitation
+        self._on_store, self._on_formed, self._on_failed = on_store, on_formed, on_failed
         self._formed: Any = None
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._live, name="paceline-group", daemon=True)
@@ -116,7 +118,7 @@ class Group:
 
     def fail(self, error: Exception) -> None:
         if not self._closed.is_set():
-            self._answer(0, f"{type(error).__name__}: {error}".partition("\n")[0][:300])
+            self._on_failed(f"{type(error).__name__}: {error}".partition("\n")[0][:300])
         self.close()
 
     def close(self) -> None:
@@ -194,7 +196,7 @@ class Group:
             listener = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
         port = listener.getsockname()[1]
         store = _distributed.TCPStore(_LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
-        self._answer(port, "")
+        self._on_store(port)
         return store, _LOOPBACK
 
     def _dial_store(self) -> tuple[Any, str]:

@@ -273,13 +273,14 @@ class LockstepBackend:
         def invitation() -> Invitation:
             return Invitation(**json.loads(self._library.paceline_lockstep_group()))
 
-        def answer(port: int, problem: str) -> None:
-            self._library.paceline_lockstep_answer_group(number, port, problem.encode(errors="replace"))
+        def on_failed(problem: str) -> None:
+            self._library.paceline_lockstep_group_failed(number, problem.encode(errors="replace"))
 
         if number and (first := invitation()).id == number:
             device = torch.device("cpu") if first.backend == "Gloo" else self._replica.model.devices()[0]
+            on_store = functools.partial(self._library.paceline_lockstep_group_store, number)
             on_formed = functools.partial(self._library.paceline_lockstep_group_formed, number)
-            self._group_id, self._group = number, Group(first, device, invitation, answer, on_formed)
+            self._group_id, self._group = number, Group(first, device, invitation, on_store, on_formed, on_failed)
 
     def _use_group(self, number: int) -> None:
         """Holds the scratch copy only while the steps use the group. A worker that takes over a part may need the memory."""

@@ -307,7 +307,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
                 [this, pid = running_, event] { hosts_.say(pid, event); });
   }
 
-  void join(const protocol::Group& group, std::function<void()> on_formed) override {
+  void join(const protocol::Invitation& group, std::function<void()> on_formed) override {
     collectives_.join(group, world_.now(), [=, this, pid = running_](Time ready) {
       when_awake(pid, ready, [=, this] {
         on_formed();
@@ -317,7 +317,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     outcome_.groups = collectives_.groups();
   }
 
-  void all_reduce(const protocol::Group& group, double weight, Collectives::Done done) override {
+  void all_reduce(const protocol::Invitation& group, double weight,
+                  Collectives::Done done) override {
     const auto end = [=, this, pid = running_](const std::vector<double>& sum) {
       const Time begins = std::max(world_.now(), collectives_.ready_at(group.id));
       when_awake(pid, begins + kAllReduce, [=, this] {

@@ -23,7 +23,7 @@ class Collectives {
       : rng_(seed), faults_(faults), forming_(forming) {}
 
   // When the last member joins, all learn the time at which the group will be ready.
-  void join(const protocol::Group& group, Time now, std::function<void(Time)> tell) {
+  void join(const protocol::Invitation& group, Time now, std::function<void(Time)> tell) {
     auto& members = joined_[group.id];
     members.push_back(std::move(tell));
     if (members.size() != group.size) return;
@@ -33,7 +33,7 @@ class Collectives {
   Time ready_at(std::uint64_t group) const { return ready_at_.at(group); }
   std::size_t groups() const { return joined_.size(); }
 
-  void all_reduce(const protocol::Group& group, std::span<const float> values, double weight,
+  void all_reduce(const protocol::Invitation& group, std::span<const float> values, double weight,
                   Done done) {
     const std::pair key(group.id, calls_[{group.id, group.rank}]++);
     auto& [sum, waiting] = open_[key];

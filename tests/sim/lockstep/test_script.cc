@@ -357,20 +357,20 @@ bool TestScript::end_pass() {
 }
 
 void TestScript::follow_invitation() {
-  const protocol::Group& group = worker_.script().group;
+  const protocol::Invitation& group = worker_.script().group;
   if (std::exchange(group_, group.id) == group.id || group.id == 0) return;
-  listener_.join(group, [this, news = protocol::Group{.id = group.id, .has_formed = true}] {
+  listener_.join(group, [this, news = protocol::GroupFormed{group.id}] {
     if (worker_.link().is_up()) worker_.link().out().send(kCoordinator, news);
   });
 }
 
 void TestScript::start_collective(double weight) {
-  const protocol::Group group = worker_.script().group;
+  const protocol::Invitation group = worker_.script().group;
   listener_.all_reduce(group, weight, [=, this, own = sum_](const std::vector<double>& sum) {
     if (own != sum_ || !worker_.link().is_up()) return;
     *sum_ = sum;
     if (sum.empty()) {
-      worker_.link().out().send(kCoordinator, protocol::Group{.id = group.id, .problem = "fault"});
+      worker_.link().out().send(kCoordinator, protocol::GroupFailed{group.id, "fault"});
     } else if (state_ == &TestScript::await_outcome) {
       if (auto* step = worker_.rounds().gradient_step()) step->gathered();
     }

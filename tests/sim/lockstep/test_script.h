@@ -29,8 +29,8 @@ class TestScript final : public Script {
     virtual void ended(bool has_failed) = 0;
     virtual Judge* judge() = 0;   // Null if the learner is another one.
     virtual bool may_hang() = 0;  // True once.
-    virtual void join(const protocol::Group& group, std::function<void()> on_formed) = 0;
-    virtual void all_reduce(const protocol::Group& group, double weight,
+    virtual void join(const protocol::Invitation& group, std::function<void()> on_formed) = 0;
+    virtual void all_reduce(const protocol::Invitation& group, double weight,
                             Collectives::Done done) = 0;
   };
 

@@ -39,7 +39,10 @@ class AllReduce {
   bool take(WorkerId worker, const protocol::Offer& offer, const Payload& = {});
   void take(WorkerId worker, const protocol::Gathered& gathered);
   void take(WorkerId worker, const protocol::Unreachable& unreachable);
-  void take(WorkerId worker, const protocol::Group& news) { groups_.take(worker, news); }
+  void take(WorkerId worker, const protocol::GroupStore& store) { groups_.take(worker, store); }
+  void take(WorkerId worker, const protocol::GroupFormed& formed) { groups_.take(worker, formed); }
+  void take(WorkerId worker, const protocol::GroupFailed& failed) { groups_.take(worker, failed); }
+  void take(WorkerId worker, const protocol::GroupBusy& busy) { groups_.take(worker, busy); }
   void begins_round(WorkerId worker, std::uint64_t round) { groups_.begins_round(worker, round); }
   void tick();  // Gives up aggregators and groups that are gone or stuck.
   void forget(WorkerId worker);

@@ -47,7 +47,10 @@ std::uint64_t Groups::form(const std::vector<WorkerId>& members, std::uint64_t r
   const std::set<WorkerId> all(members.begin(), members.end());
   forming_ = {.absent = all, .unready = all, .since = run_.out.now()};
   commits_ = 0;
-  for (std::uint32_t rank = 0; rank < group_.size; ++rank) invite(rank);
+  for (std::uint32_t rank = 0; rank < group_.size; ++rank) {
+    group_.rank = rank;
+    run_.out.send(worker_node(members_[rank]), group_);
+  }
   return group_.id;
 }
 
@@ -61,32 +64,37 @@ bool Groups::expects_return(const std::vector<WorkerId>& remaining) {
   return price_ ? to_seconds(run_.out.now() - *incomplete_since_) < *price_ : is_forming();
 }
 
-void Groups::invite(std::uint32_t rank) {
-  group_.rank = rank;
-  run_.out.send(worker_node(members_[rank]), group_);
+bool Groups::is_member(WorkerId worker, std::uint64_t group) const {
+  return group != 0 && group == group_.id && std::ranges::count(members_, worker) > 0;
 }
 
 void Groups::begins_round(WorkerId worker, std::uint64_t round) {
   if (round >= group_.id && forming_.absent.erase(worker) > 0) forming_.since = run_.out.now();
 }
 
-void Groups::take(WorkerId worker, const protocol::Group& news) {
-  if (group_.id == 0 || news.id != group_.id || std::ranges::count(members_, worker) == 0) return;
-  if (!news.problem.empty()) return fail(cat("worker ", worker, " says: ", news.problem));
-  if (news.has_formed) return note_ready(worker);
-  if (news.port == 0) return end(group_.id);
-  if (worker != members_.front() || group_.port != 0) return;
-  group_.hosts = news.hosts;
-  group_.port = news.port;
-  for (std::uint32_t rank = 1; rank < group_.size; ++rank) invite(rank);
+void Groups::take(WorkerId worker, const protocol::GroupStore& store) {
+  if (!is_member(worker, store.id) || worker != members_.front() || forming_.store) return;
+  forming_.store = store;
+  for (const WorkerId member : members_) {
+    if (member != worker) run_.out.send(worker_node(member), store);
+  }
 }
 
-void Groups::note_ready(WorkerId worker) {
+void Groups::take(WorkerId worker, const protocol::GroupFormed& formed) {
+  if (!is_member(worker, formed.id)) return;
   forming_.absent.erase(worker);
   if (forming_.unready.erase(worker) == 0 || is_forming()) return;
   price_ = to_seconds(run_.out.now() - forming_.since);
   run_.out.log(Level::Info, cat(group_.size, " workers have formed a ", group_.backend,
                                 " group in ", fixed(*price_, 2), " s"));
+}
+
+void Groups::take(WorkerId worker, const protocol::GroupFailed& failed) {
+  if (is_member(worker, failed.id)) fail(cat("worker ", worker, " says: ", failed.problem));
+}
+
+void Groups::take(WorkerId worker, const protocol::GroupBusy& busy) {
+  if (is_member(worker, busy.id)) end(busy.id);
 }
 
 void Groups::tick() {
@@ -119,7 +127,7 @@ void Groups::end(std::uint64_t group) {
   group_ = {};
   forming_ = {};
   for (const WorkerId worker : members_) {
-    if (run_.roster.find(worker)) run_.out.send(worker_node(worker), group_);
+    if (run_.roster.find(worker)) run_.out.send(worker_node(worker), protocol::LeaveGroup{});
   }
 }
 

@@ -34,7 +34,10 @@ class Groups {
   // gets the number of the round.
   std::uint64_t form(const std::vector<WorkerId>& members, std::uint64_t round);
   void begins_round(WorkerId worker, std::uint64_t round);  // Its script now sees the invitation.
-  void take(WorkerId worker, const protocol::Group& news);
+  void take(WorkerId worker, const protocol::GroupStore& store);
+  void take(WorkerId worker, const protocol::GroupFormed& formed);
+  void take(WorkerId worker, const protocol::GroupFailed& failed);
+  void take(WorkerId worker, const protocol::GroupBusy& busy);
   void tick();  // Gives up a group that does not form in time.
   void committed();
   void fail(const std::string& why);  // The run takes its own route for a while.
@@ -46,14 +49,14 @@ class Groups {
     std::set<WorkerId> absent;   // Members whose scripts have not begun to form the group.
     std::set<WorkerId> unready;  // Members that have not passed the test all-reduce.
     Time since{};                // Time of the invitation, and then of the last arrival.
+    std::optional<protocol::GroupStore> store = {};
   };
 
   bool expects_return(const std::vector<WorkerId>& remaining);
-  void invite(std::uint32_t rank);
-  void note_ready(WorkerId worker);
+  bool is_member(WorkerId worker, std::uint64_t group) const;  // False after the group's end.
 
   const RunState& run_;
-  protocol::Group group_;
+  protocol::Invitation group_;
   std::vector<WorkerId> members_;  // Of the last group, in ascending order.
   Forming forming_;
   std::optional<double> price_;

@@ -39,24 +39,24 @@ TEST_F(GroupsTest, AMachineThatSitsOutLeavesNcclToTheLocalGpus) {
   for (const char* cluster : {"", "job"}) {
     backend(cluster, {cluster, "b"});
     ASSERT_EQ(groups.form({kMain, kSecond}, 7), 7U);
-    EXPECT_EQ(sent_to<protocol::Group>(kSecond).back().backend, "NCCL");
-    EXPECT_TRUE(sent_to<protocol::Group>(kSecond).back().is_local);
+    EXPECT_EQ(sent_to<protocol::Invitation>(kSecond).back().backend, "NCCL");
+    EXPECT_TRUE(sent_to<protocol::Invitation>(kSecond).back().is_local);
   }
 }
 
 TEST_F(GroupsTest, OnlyAMemberEndsAGroupAndTheNextOneFollowsAPause) {
   backend("job", {"job", "b"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 7), 7U);
-  groups.take(kSecond, {.id = 7, .port = 1});
-  groups.take(kMain, {.id = 7, .port = 2});
-  EXPECT_EQ(sent_to<protocol::Group>(kSecond).back().port, 2U);
-  groups.take(kThird, {.id = 7, .problem = "lie"});
+  groups.take(kSecond, protocol::GroupStore{.id = 7, .port = 1});
+  groups.take(kMain, protocol::GroupStore{.id = 7, .port = 2});
+  EXPECT_EQ(sent_to<protocol::GroupStore>(kSecond).back().port, 2U);
+  groups.take(kThird, protocol::GroupFailed{.id = 7, .problem = "lie"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 8), 7U);
-  groups.take(kSecond, {.id = 7, .problem = "firewall"});
+  groups.take(kSecond, protocol::GroupFailed{.id = 7, .problem = "firewall"});
   EXPECT_EQ(groups.form({kMain, kSecond}, 9), 0U);
   wait(std::chrono::seconds(1));
   EXPECT_EQ(groups.form({kMain, kThird}, 10), 10U);
-  EXPECT_FALSE(sent_to<protocol::Group>(kThird).back().is_local);
+  EXPECT_FALSE(sent_to<protocol::Invitation>(kThird).back().is_local);
   groups.fail("firewall");
   wait(std::chrono::seconds(59));
   EXPECT_EQ(backend_of_all(), "") << "the second failure in a row";
@@ -74,7 +74,7 @@ TEST_F(GroupsTest, ThePriceCountsFromTheLastArrivalAndDelaysASmallerGroup) {
   }
   for (const WorkerId worker : all) {
     EXPECT_TRUE(groups.is_forming());
-    groups.take(worker, {.id = 7, .has_formed = true});
+    groups.take(worker, protocol::GroupFormed{7});
   }
   EXPECT_EQ(groups.backends().forming_seconds, 4);
   EXPECT_EQ(groups.form({kMain, kSecond}, 8), 0U);
@@ -82,7 +82,7 @@ TEST_F(GroupsTest, ThePriceCountsFromTheLastArrivalAndDelaysASmallerGroup) {
   EXPECT_EQ(groups.form({kMain, kSecond}, 10), 0U);
   wait(std::chrono::seconds(4));
   EXPECT_EQ(groups.form({kMain, kSecond}, 11), 11U);
-  EXPECT_EQ(sent_to<protocol::Group>(kThird).back().id, 0U);
+  EXPECT_EQ(sent_to<protocol::LeaveGroup>(kThird).size(), 1U);
 }
 
 }  // namespace groups_test
