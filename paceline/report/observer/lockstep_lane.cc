@@ -1,89 +1,48 @@
 #include <algorithm>
 #include <deque>
-#include <utility>
+#include <variant>
 
 #include "paceline/lockstep/exchange/coded.h"
 #include "paceline/lockstep/replica.h"
 #include "paceline/report/observer/lane.h"
+#include "paceline/report/observer/lockstep_lane_state.h"
 
 namespace paceline::report {
 namespace {
 
-// A worker computes while it has a round. In an exchange it sends until its last bucket has
-// arrived, waits for the others until the Commit, and then receives the rest of the mean. Its
-// Report says how long the whole exchange took. With local steps the next round runs over the
-// exchange.
+// The table in lockstep_lane_state.h gives the worker's state. Each state shows as one occupation.
+// Only Training has parts, because exchanges interrupt the computation:
 //
-// In a spread exchange a worker waits from its own Offer to the last one, and sends from then on.
+//   exchange             the worker sends           waits                  then
+//   by the coordinator   until its last bucket      until the Commit       receives the mean
+//   spread               until its Offer            until the last Offer   sends and receives
 //
-// A roll call, a replay and a late worker's copy are recovery rounds, in which it trains nothing.
+// A merge takes one of these ways, but the next round runs over it. So a merge shows only while the
+// worker has nothing to compute.
+//
+// The worker's Report says how long the exchange took. Until then the lane assumes the durations of
+// the last step.
 class LockstepLane final : public Lane {
  public:
   using Lane::Lane;
 
   void on_sent(Time now, const protocol::Message& message) override {
-    if (!is_present()) return;
-    if (const auto* assign = std::get_if<protocol::Assign>(&message)) {
-      if (assign->replays != 0) return begin_recovery(now, Occupation::CatchingUp, assign->round);
-      was_late_ = false;
-      if (is_free()) rest(now, Occupation::Computing);
-      if (rounds_.size() >= kMaxRounds) rounds_.pop_front();
-      rounds_.push_back({assign->round, assign->mode, assign->steps, now});
-      has_trained_ = true;
-    } else if (const auto* call = std::get_if<protocol::RollCall>(&message)) {
-      // The Abandon of an exact step follows its roll call. A coded step may still commit.
-      if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
-      was_late_ = true;
-      begin_recovery(now, Occupation::Late, call->round);
-    } else if (const auto* abandon = std::get_if<protocol::Abandon>(&message)) {
-      if (!rounds_.empty() && rounds_.front().number >= abandon->round) abort_step(now);
-    } else if (const auto* commit = std::get_if<protocol::Commit>(&message)) {
-      note_if_left_out(commit->exchange);
-      if (exchange_ && exchange_->id == commit->exchange) take(now, *commit);
-    } else if (const auto* offer = std::get_if<protocol::ReplicaOffer>(&message)) {
-      if (was_late_ && offer->round > 0) begin_recovery(now, Occupation::CatchingUp, offer->round);
-      if (is_free() && offer->round > 0) rest(now, Occupation::Sending);
-    } else if (std::holds_alternative<protocol::FetchReplica>(message)) {
-      if (rounds_.empty() && state_ == Occupation::Waiting) rest(now, Occupation::Sending);
-    } else if (std::holds_alternative<protocol::EpochOver>(message)) {
-      // The script now runs its own code, such as a validation.
-      if (is_free() && std::exchange(has_trained_, false)) rest(now, Occupation::Computing);
-    }
+    if (is_present()) std::visit([&](const auto& each) { this->sent(now, each); }, message);
   }
 
   void on_received(Time now, const protocol::Message& message, std::uint32_t /*servers*/) override {
-    if (!is_present()) return;
-    if (const auto* bucket = std::get_if<protocol::Bucket>(&message)) {
-      note(now, bucket->exchange, bucket->index == 0 || bucket->index == core::lockstep::kCodeWord);
-    } else if (const auto* offer = std::get_if<protocol::Offer>(&message)) {
-      note(now, offer->exchange, true);
-      if (exchange_ && exchange_->id == offer->exchange) exchange_->is_spread = true;
-    } else if (const auto* report = std::get_if<protocol::Report>(&message)) {
-      if (recovery_round_ && report->released >= *recovery_round_) end_recovery(now);
-      if (!recovery_round_) take(now, *report);
-    } else if (std::holds_alternative<protocol::Enroll>(message)) {
-      if (recovery_round_) end_recovery(now);
-    } else if (std::holds_alternative<protocol::ReplicaOffer>(message)) {
-      if (rounds_.empty() && state_ == Occupation::Sending) rest(now, Occupation::Waiting);
-    }
+    if (is_present()) std::visit([&](const auto& each) { this->received(now, each); }, message);
   }
 
-  // Buckets travel during the backward pass, and a small model has only one. So the last step says
-  // best when the computation ends.
   void guess(Time now) override {
-    if (recovery_round_) return;
-    if (exchange_ && exchange_->is_merge) {
+    if (state_ != LaneState::Training) return;
+    if (!exchange_) {
+      guess_before_exchange(now);
+    } else if (exchange_->is_merge) {
       show_merge(now, exchange_->first);
-      return;
+    } else {
+      guess_exchange(now);
     }
-    const Time pushed = upload_ > step_ / 20 ? since_ + step_ : now;
-    if (exchange_) {
-      return show(exchange_->arrived ? *exchange_->arrived - upload_ : pushed,
-                  exchange_->committed ? *exchange_->committed + download_ : now, now);
-    }
-    if (rounds_.empty() || !core::lockstep::exchanges_gradients(rounds_.front().mode)) return;
-    if (pushed < now) begin(Occupation::Sending, pushed);
-    if (const Time late = pushed + 2 * upload_; late < now) begin(Occupation::Computing, late);
   }
 
  private:
@@ -104,24 +63,131 @@ class LockstepLane final : public Lane {
     bool is_spread = false;
   };
 
-  void rest(Time now, Occupation occupation) {
-    guess(now);
-    exchange_.reset();
-    begin(state_ = occupation, since_ = now);
+  // ---- messages to the worker ----
+
+  void sent(Time now, const protocol::Assign& assign) {
+    if (assign.replays != 0) return begin_recovery(now, LaneEvent::CatchesUp, assign.round);
+    apply(now, LaneEvent::Assigned);
+    if (rounds_.size() >= kMaxRounds) rounds_.pop_front();
+    rounds_.push_back({assign.round, assign.mode, assign.steps, now});
+    was_late_ = false;
+    has_trained_ = true;
   }
 
-  bool is_free() const { return rounds_.empty() && !recovery_round_; }
+  void sent(Time now, const protocol::RollCall& call) {
+    // The Abandon of an exact step follows its roll call. A coded step may still commit.
+    if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
+    was_late_ = true;
+    begin_recovery(now, LaneEvent::Called, call.round);
+  }
 
-  void begin_recovery(Time now, Occupation occupation, std::uint64_t round) {
+  void sent(Time now, const protocol::Abandon& abandon) {
+    if (!rounds_.empty() && rounds_.front().number >= abandon.round) abort_step(now);
+  }
+
+  void sent(Time now, const protocol::Commit& commit) {
+    note_if_left_out(commit.exchange);
+    if (!exchange_ || exchange_->id != commit.exchange) return;
+    const Duration spread = reported(commit.spread_nanoseconds);
+    exchange_->committed = now - spread;
+    last_wait_ = waited();
+    if (exchange_->is_spread) download_ = spread;
+  }
+
+  void sent(Time now, const protocol::ReplicaOffer& offer) {
+    if (offer.round == 0) return;  // The worker only keeps a spare.
+    if (was_late_) return begin_recovery(now, LaneEvent::CatchesUp, offer.round);
+    apply(now, LaneEvent::Loads);
+  }
+
+  void sent(Time now, const protocol::FetchReplica& /*fetch*/) { apply(now, LaneEvent::Fetched); }
+
+  void sent(Time now, const protocol::EpochOver& /*over*/) {
+    if (has_trained_ && apply(now, LaneEvent::EpochEnded)) has_trained_ = false;
+  }
+
+  void sent(Time /*now*/, const auto& /*other*/) {}
+
+  // ---- messages from the worker ----
+
+  void received(Time now, const protocol::Bucket& bucket) {
+    note_arrival(now, bucket.exchange,
+                 bucket.index == 0 || bucket.index == core::lockstep::kCodeWord);
+  }
+
+  void received(Time now, const protocol::Offer& offer) {
+    note_arrival(now, offer.exchange, true);
+    if (exchange_ && exchange_->id == offer.exchange) exchange_->is_spread = true;
+  }
+
+  void received(Time now, const protocol::Report& report) {
+    if (is_recovering(state_)) {
+      if (report.released < recovery_round_) return;
+      end_recovery(now);
+    }
+    end_rounds(now, report);
+    if (rounds_.empty()) apply(now, LaneEvent::Finished);
+  }
+
+  void received(Time now, const protocol::Enroll& /*enroll*/) { end_recovery(now); }
+
+  void received(Time now, const protocol::ReplicaOffer& /*offer*/) { apply(now, LaneEvent::Gave); }
+
+  void received(Time /*now*/, const auto& /*other*/) {}
+
+  // ---- changes of state ----
+
+  // Returns whether the event has an effect in the present state.
+  bool apply(Time now, LaneEvent event) {
+    const std::optional<LaneState> next = next_state(state_, event);
+    if (!next) return false;
+    guess(now);
+    exchange_.reset();
+    state_ = *next;
+    since_ = now;
+    begin(occupation_in(state_), now);
+    return true;
+  }
+
+  void begin_recovery(Time now, LaneEvent event, std::uint64_t round) {
     if (!rounds_.empty() && rounds_.front().is_left_out) leave_out(since_, now);
-    rest(now, occupation);
+    apply(now, event);
     rounds_.clear();
     recovery_round_ = round;
   }
 
   void end_recovery(Time now) {
-    rest(now, rounds_.empty() ? Occupation::Waiting : Occupation::Computing);
-    recovery_round_.reset();
+    apply(now, rounds_.empty() ? LaneEvent::Recovered : LaneEvent::Resumed);
+  }
+
+  void forget(Time now) override {
+    rounds_.clear();
+    exchange_.reset();
+    state_ = LaneState::Idle;
+    since_ = now;
+    earlier_waits_ = {};
+    earlier_exchanges_ = 0;
+    has_trained_ = false;
+    was_late_ = false;
+  }
+
+  // ---- the parts of a step ----
+
+  // Buckets travel during the backward pass, and a small model has only one. So the last step says
+  // best when the computation ends.
+  Time expected_push(Time now) const { return upload_ > step_ / 20 ? since_ + step_ : now; }
+
+  void guess_before_exchange(Time now) {
+    if (rounds_.empty() || !core::lockstep::exchanges_gradients(rounds_.front().mode)) return;
+    const Time pushed = expected_push(now);
+    if (pushed < now) begin(Occupation::Sending, pushed);
+    if (const Time late = pushed + 2 * upload_; late < now) begin(Occupation::Computing, late);
+  }
+
+  void guess_exchange(Time now) {
+    const Time from = exchange_->arrived ? *exchange_->arrived - upload_ : expected_push(now);
+    const Time to = exchange_->committed ? *exchange_->committed + download_ : now;
+    show(from, to, now);
   }
 
   // Shows the exchange from `from` to `to`. The worker computes before and after.
@@ -153,7 +219,7 @@ class LockstepLane final : public Lane {
     return ended < now ? std::optional(next->number) : std::nullopt;
   }
 
-  void note(Time now, const protocol::ExchangeId& id, bool is_last_bucket) {
+  void note_arrival(Time now, const protocol::ExchangeId& id, bool is_last_bucket) {
     const auto round = std::ranges::find(rounds_, id.round, &Round::number);
     if (round == rounds_.end()) return;
     if (exchange_ && exchange_->id != id) {  // A step may have several exchanges.
@@ -174,13 +240,6 @@ class LockstepLane final : public Lane {
     round->is_left_out = !exchange_ || exchange_->id != committed || !exchange_->arrived;
   }
 
-  void take(Time now, const protocol::Commit& commit) {
-    const Duration spread = reported(commit.spread_nanoseconds);
-    exchange_->committed = now - spread;
-    last_wait_ = waited();
-    if (exchange_->is_spread) download_ = spread;
-  }
-
   void abort_step(Time now) {
     const bool is_committed = exchange_ && exchange_->committed;
     if (!is_committed && core::lockstep::exchanges_gradients(rounds_.front().mode)) {
@@ -193,7 +252,7 @@ class LockstepLane final : public Lane {
     return std::max(*exchange_->committed - *exchange_->arrived, Duration{});
   }
 
-  void take(Time now, const protocol::Report& report) {
+  void end_rounds(Time now, const protocol::Report& report) {
     if (report.step_nanoseconds > 0) step_ = reported(report.step_nanoseconds);
     const auto is_over = [&](const Round& round) { return round.number <= report.released; };
     if (!rounds_.empty() && is_over(rounds_.front()) && rounds_.front().is_left_out)
@@ -204,7 +263,6 @@ class LockstepLane final : public Lane {
     if (std::erase_if(rounds_, is_over) > 0 && !had_exchange && !exchange_) {
       begin(Occupation::Computing, since_ = now);
     }
-    if (rounds_.empty()) rest(now, Occupation::Waiting);
   }
 
   void end_exchange(Time now, const protocol::Report& report) {
@@ -239,27 +297,16 @@ class LockstepLane final : public Lane {
     since_ = committed + download_;
   }
 
-  void forget(Time now) override {
-    rounds_.clear();
-    exchange_.reset();
-    state_ = idle();
-    since_ = now;
-    earlier_waits_ = {};
-    earlier_exchanges_ = 0;
-    has_trained_ = false;
-    recovery_round_.reset();
-    was_late_ = false;
-  }
+  LaneState state_ = LaneState::Idle;
+  std::uint64_t recovery_round_ = 0;  // In a recovery, the round whose release ends it.
+  bool has_trained_ = false;          // Whether the worker has had a round in this epoch.
+  bool was_late_ = false;             // Whether it has had no round since a roll call.
 
   std::deque<Round> rounds_;  // Rounds that the worker has not reported yet.
   std::optional<Exchange> exchange_;
-  Occupation state_ = Occupation::Away;          // Occupation outside an exchange.
-  Time since_{};                                 // Start of the worker's step.
-  std::int64_t earlier_exchanges_ = 0;           // Number of earlier exchanges in the step.
-  Duration earlier_waits_{};                     // Time spent waiting in those exchanges.
-  bool has_trained_ = false;                     // Whether it has had a round in this epoch.
-  std::optional<std::uint64_t> recovery_round_;  // The round whose release ends the recovery.
-  bool was_late_ = false;                        // It has not trained since a roll call.
+  Time since_{};                        // Start of the worker's step.
+  std::int64_t earlier_exchanges_ = 0;  // Number of earlier exchanges in the step.
+  Duration earlier_waits_{};            // Time spent waiting in those exchanges.
   // Durations of the last step and of its exchange.
   Duration step_{};
   Duration upload_{};
