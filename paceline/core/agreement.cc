@@ -42,7 +42,7 @@ std::string shown(std::string_view text) {
   return result;
 }
 
-// Its value has the tensor's dtype and shape, and its numbers are a sketch of the tensor.
+// Its value has the tensor's dtype and shape, and its numbers are a projection of the tensor.
 bool is_frozen_tensor(const Fact& fact) {
   return fact.topic == "model" && fact.name != kFrozenChecksum;
 }
@@ -125,9 +125,10 @@ struct Sides {
 // A very light fine-tuning looks like rounding, so the user hears what the run has accepted.
 void note_rounding(RunStats& stats, Outbox& out, std::span<const Fact> own,
                    std::span<const Fact> first, const Sides& sides) {
-  constexpr double kSketchError = 1e-5;  // Two devices add up a sketch in different orders.
+  constexpr double kProjectionError = 1e-5;  // Two devices add up a projection in different orders.
   for (const auto& [mine, theirs] : pair_facts(own, first)) {
-    if (!is_frozen_tensor(mine) || !agree(mine, theirs) || are_close(mine, theirs, kSketchError))
+    if (!is_frozen_tensor(mine) || !agree(mine, theirs) ||
+        are_close(mine, theirs, kProjectionError))
       continue;
     const std::string text =
         cat(shown(mine.name), " is not quite the same ", sides.own, " as ", sides.first);

@@ -230,7 +230,7 @@ struct PartRule {
   bool operator==(const PartRule&) const = default;
 };
 
-// A worker computes parts of the audited batch without training on them, and sends a Sketch for
+// A worker computes parts of the audited batch without training on them, and sends a Projection for
 // each (lockstep/audit). It switches random draws and batch norm off for them. Orders with the same
 // `number` use the same batch: the one at which the first of them arrived. A script's own loop also
 // keeps the weights of that moment. The order is a part of Assign, or a message of its own for a
@@ -250,11 +250,11 @@ struct Audit {
   bool operator==(const Audit&) const = default;
 };
 
-// A sketch has this number of floats for each group of tensors.
-inline constexpr std::size_t kSketchColumns = 8;
+// A projection has this number of floats for each group of tensors.
+inline constexpr std::size_t kProjectionColumns = 8;
 
 // A worker has computed a task of an Audit.
-struct Sketch {
+struct Projection {
   struct Entry {
     double weight = 0;  // As in Bucket.
     std::vector<float> gradient;
@@ -270,7 +270,7 @@ struct Sketch {
   bool has_low_rank = false;  // Most weights are in layers that get one row for each sample.
   double roundoff = 0;  // Unit roundoff of the pass's coarsest arithmetic, or 0 from float32 on.
   std::uint64_t shapes = 0;  // Hash of the sizes of the layers' inputs.
-  bool operator==(const Sketch&) const = default;
+  bool operator==(const Projection&) const = default;
 };
 
 // What a round does with gradients that are infinite or NaN.

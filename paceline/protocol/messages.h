@@ -29,8 +29,8 @@ using MessageVariant = std::variant<
     Copy, CommitMarker, Enroll, Probe, Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver,
     FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
     Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit, Merged, Decisions,
-    Rebase, Invitation, Sketch, PushBucket, ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare,
-    GroupStore, GroupFormed, GroupFailed, GroupBusy, LeaveGroup>;
+    Rebase, Invitation, Projection, PushBucket, ScriptTiming, Costs, SharedEvaluation, Begun,
+    DropSpare, GroupStore, GroupFormed, GroupFailed, GroupBusy, LeaveGroup>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

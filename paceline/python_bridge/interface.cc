@@ -73,7 +73,7 @@ json functions() {
   PACELINE_FUNCTION(paceline_lockstep_count_overhead);
   PACELINE_FUNCTION(paceline_lockstep_end_lap);
   PACELINE_FUNCTION(paceline_lockstep_finding);
-  PACELINE_FUNCTION(paceline_lockstep_sketch);
+  PACELINE_FUNCTION(paceline_lockstep_projection);
   PACELINE_FUNCTION(paceline_lockstep_vote);
   PACELINE_FUNCTION(paceline_lockstep_tally);
   PACELINE_FUNCTION(paceline_lockstep_high_rank);
@@ -140,8 +140,8 @@ json records() {
   all["PartRule"] = protocol::PartRule{};
   all["Phase"] = protocol::ScriptPhase{};
   all["Placement"] = protocol::Placement{};
-  all["Sketch"] = protocol::Sketch{};
-  all["SketchEntry"] = protocol::Sketch::Entry{};
+  all["Projection"] = protocol::Projection{};
+  all["ProjectionEntry"] = protocol::Projection::Entry{};
   all["Tally"] = protocol::Tally{};
   all["Vote"] = protocol::Vote{};
   return all;

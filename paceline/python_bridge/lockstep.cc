@@ -206,14 +206,14 @@ class SharedWorker {
   }
 
   // No dry run sleeps for the floor, but its time must predict that of a step.
-  void send(protocol::Sketch sketch) PACELINE_EXCLUDES(mutex_) {
+  void send(protocol::Projection projection) PACELINE_EXCLUDES(mutex_) {
     use([&](Worker& worker) {
       const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;
       for (const protocol::Audit::Task& task : worker.script().assignment.audit.tasks) {
-        if (task.index == sketch.task)
-          sketch.nanoseconds = std::max(sketch.nanoseconds, of_one * task.range.count);
+        if (task.index == projection.task)
+          projection.nanoseconds = std::max(projection.nanoseconds, of_one * task.range.count);
       }
-      worker.link().send(std::move(sketch));
+      worker.link().send(std::move(projection));
     });
   }
 
@@ -598,8 +598,8 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
   });
 }
 
-void paceline_lockstep_sketch(const char* fields) {
-  shared->send(paceline::script::record_of<paceline::protocol::Sketch>(fields));
+void paceline_lockstep_projection(const char* fields) {
+  shared->send(paceline::script::record_of<paceline::protocol::Projection>(fields));
 }
 
 void paceline_lockstep_high_rank(std::uint32_t tensor) {

@@ -76,8 +76,8 @@ void paceline_lockstep_end_lap(double seconds, double age);
 // `effect` is a protocol::Finding::Effect.
 void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);
-// Takes the fields of a protocol::Sketch as JSON, with null for a number that is not finite.
-void paceline_lockstep_sketch(const char* fields);
+// Takes the fields of a protocol::Projection as JSON, with null for a number that is not finite.
+void paceline_lockstep_projection(const char* fields);
 // A protocol::Vote and a protocol::Tally, as JSON (records.h).
 void paceline_lockstep_vote(const char* vote);
 const char* paceline_lockstep_tally();

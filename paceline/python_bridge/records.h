@@ -48,13 +48,13 @@ inline void from_json(const nlohmann::json& object, Vote& vote) {
 
 PACELINE_RECORD(Tally, result, skips_differ)
 
-inline void to_json(nlohmann::json& object, const Sketch::Entry& entry) {
+inline void to_json(nlohmann::json& object, const Projection::Entry& entry) {
   const auto& [weight, gradient, buffers] = entry;
   object = {{"weight", weight}, {"gradient", gradient}, {"buffers", buffers}};
 }
 
 // JSON has no NaN, so null stands for a number that is not finite.
-inline void from_json(const nlohmann::json& object, Sketch::Entry& entry) {
+inline void from_json(const nlohmann::json& object, Projection::Entry& entry) {
   const auto floats = [&](const char* name) {
     std::vector<float> found;
     for (const nlohmann::json& number : object.at(name))
@@ -64,8 +64,8 @@ inline void from_json(const nlohmann::json& object, Sketch::Entry& entry) {
   entry = {object.at("weight"), floats("gradient"), floats("buffers")};
 }
 
-PACELINE_RECORD(Sketch, audit, task, entries, tolerance, draws, nanoseconds, has_low_rank, roundoff,
-                shapes)
+PACELINE_RECORD(Projection, audit, task, entries, tolerance, draws, nanoseconds, has_low_rank,
+                roundoff, shapes)
 
 #undef PACELINE_RECORD
 

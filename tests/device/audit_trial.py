@@ -34,8 +34,8 @@ class JudgedBackend(FakeBackend):
         self.device.card = self.cards[order["worker"]]
         return Pause(Reason.AUDIT, self.step, audit=Audit(self.attempt, [AuditTask(*order["task"])]))
 
-    def send_sketch(self, sketch):
-        print(json.dumps(dataclasses.asdict(sketch)), file=self.judge.stdin, flush=True)
+    def send_projection(self, projection):
+        print(json.dumps(dataclasses.asdict(projection)), file=self.judge.stdin, flush=True)
 
 
 def audit(job, cards, count):

@@ -82,7 +82,7 @@ class FakeRun:
 
     def __init__(self, shares, aborts=(), replays=(), background_audit=False, audit=False, exact=False, calibrations=0):
         self.exact, self.calibrations, self.calibrated = exact, calibrations, []
-        self.background_audit, self.audit, self.rule, self.sketches = background_audit, audit, PartRule(), {}
+        self.background_audit, self.audit, self.rule, self.projections = background_audit, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
@@ -206,13 +206,13 @@ class FakeBackend:
             return [(0, [0, 1, 2])]
         return [(0, [1]), (0, [2]), (1, [0])] if self.run.audit else []
 
-    def send_sketch(self, sketch):
+    def send_projection(self, projection):
         run = self.run
-        if not sketch.audit:
-            return run.calibrated.append(sketch.nanoseconds)
-        run.sketches[sketch.task] = sketch
-        if len(run.sketches) == len(self.tasks):
-            run.rule = run.rule._replace(audit_result=judge(*map(run.sketches.get, range(len(self.tasks)))))
+        if not projection.audit:
+            return run.calibrated.append(projection.nanoseconds)
+        run.projections[projection.task] = projection
+        if len(run.projections) == len(self.tasks):
+            run.rule = run.rule._replace(audit_result=judge(*map(run.projections.get, range(len(self.tasks)))))
 
     def assignment(self, step, like):
         shares = list(self.run.shares(like))[:: -1 if self.tries else 1]

@@ -67,7 +67,7 @@ bool AuditAttempt::has_controls() const {
 double AuditAttempt::roundoff() const {
   double largest = 0;
   for (const auto& [task, reading] : readings_) {
-    if (reading.sketch) largest = std::max(largest, reading.sketch->roundoff);
+    if (reading.projection) largest = std::max(largest, reading.projection->roundoff);
   }
   return largest;
 }
@@ -125,11 +125,11 @@ bool AuditAttempt::drop(WorkerId auditor) {
          !readings_for(team_.auditors.front().id).empty();
 }
 
-std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Sketch& sketch) {
-  if (sketch.audit != number_ || !readings_.contains(sketch.task)) return 0;
-  Reading& reading = readings_[sketch.task];
-  if (reading.worker != worker || reading.sketch || reading.window >= window_) return 0;
-  reading.sketch = sketch;
+std::uint64_t AuditAttempt::take(WorkerId worker, const protocol::Projection& projection) {
+  if (projection.audit != number_ || !readings_.contains(projection.task)) return 0;
+  Reading& reading = readings_[projection.task];
+  if (reading.worker != worker || reading.projection || reading.window >= window_) return 0;
+  reading.projection = projection;
   return reading.range.count;
 }
 
@@ -163,7 +163,7 @@ std::vector<std::vector<Reading>> AuditAttempt::complete() const {
   std::vector<std::vector<Reading>> sets;
   for (const AuditTeam::Auditor& auditor : team_.auditors) {
     std::vector<Reading> set = readings_for(auditor.id);
-    if (std::ranges::all_of(set, [](const Reading& one) { return one.sketch.has_value(); })) {
+    if (std::ranges::all_of(set, [](const Reading& one) { return one.projection.has_value(); })) {
       sets.push_back(std::move(set));
     } else if (!team_.is_background) {
       return {};

@@ -35,7 +35,8 @@ struct AuditStep {
 };
 
 // One attempt of an audit, on one batch. It plans which worker makes which reading in which step,
-// and collects the sketches. A reading is a forward and backward pass that only serves the audit.
+// and collects the projections. A reading is a forward and backward pass that only serves the
+// audit.
 //
 // For example, the trainer (the fastest worker) computes the gradient of samples 0 to 2 in one
 // pass. That is the reference. The auditors compute sample 0, and samples 1 and 2, as two parts. If
@@ -51,7 +52,7 @@ class AuditAttempt {
   bool is_large() const { return size_ == largest_size(); }  // Its parts are like real ones.
   bool is_extended() const { return is_extended_; }
   bool has_controls() const;
-  double roundoff() const;  // The largest one among the sketches so far.
+  double roundoff() const;  // The largest one among the projections so far.
   bool is_handed_out() const { return window_ == windows_; }
   bool is_trainer_free() const { return reference_reader_ != team_.trainer; }
 
@@ -61,9 +62,9 @@ class AuditAttempt {
   void free_trainer();
   // Removes an auditor. Returns false if the attempt cannot go on without it.
   bool drop(WorkerId auditor);
-  // Returns the positions of the reading, or 0 if nobody has asked for this sketch.
-  std::uint64_t take(WorkerId worker, const protocol::Sketch& sketch);
-  // Returns readings for compare(), one set for each auditor. It is empty if a sketch is missing.
+  // Returns the positions of the reading, or 0 if nobody has asked for this projection.
+  std::uint64_t take(WorkerId worker, const protocol::Projection& projection);
+  // Returns readings for compare(), one set for each auditor. It is empty until all have arrived.
   std::vector<std::vector<Reading>> complete() const;
 
   // Adds the readings that tell rounding from a fault. They hold for the rest of the attempt.

@@ -28,7 +28,7 @@ struct AuditDecision {
   double limit = 0;            // Of an audit that has passed, as in Comparison.
 };
 
-// Turns the sketches of an audit into rules for the parts, and into reasons for the verdict.
+// Turns the projections of an audit into rules for the parts, and into reasons for the verdict.
 //
 // A few samples show most faults better than a whole batch does, but they exaggerate the error. So
 // parts of real size must confirm it.
@@ -49,7 +49,7 @@ class AuditJudge {
   Rounding rounding() const { return rounding_; }
   bool wants_large_parts() const { return suspicion_.has_value(); }
   bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
-  // Returns null while sketches are missing. `step` is the first step of the attempt.
+  // Returns null while projections are missing. `step` is the first step of the attempt.
   std::optional<AuditDecision> judge(const AuditAttempt& attempt, std::uint64_t step,
                                      bool may_overflow);
   // Call it if the auditors have applied the trainer's gradient, but have reached other weights

@@ -6,8 +6,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-using Field = std::vector<float> protocol::Sketch::Entry::*;
-constexpr Field kGradient = &protocol::Sketch::Entry::gradient;
+using Field = std::vector<float> protocol::Projection::Entry::*;
+constexpr Field kGradient = &protocol::Projection::Entry::gradient;
 
 // Floor for the denominator of a relative error, because a tiny gradient is mostly rounding noise.
 // A gradient counts as at least this share of the largest one so far. Each group of its tensors
@@ -72,11 +72,11 @@ struct Comparer {
 // this extrapolates linearly from a part and its repeat to the iteration of the reference.
 Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool is_sum) const {
   const auto value = [&](const Reading& reading) -> double {
-    const std::vector<float>& values = reading.sketch->entries[entry].*field;
+    const std::vector<float>& values = reading.projection->entries[entry].*field;
     return index < values.size() ? values[index] : 0;
   };
   const auto weight_of = [&](const Reading& part) {  // g(ABC) = g(CBC) + g(AAC) - g(CAC)
-    return (part.swaps == kSwaps - 1 ? -1 : 1) * part.sketch->entries[entry].weight;
+    return (part.swaps == kSwaps - 1 ? -1 : 1) * part.projection->entries[entry].weight;
   };
   double weights = 0;
   for (const Reading* part : parts) weights += weight_of(*part);
@@ -84,7 +84,7 @@ Squares Comparer::number(Field field, std::size_t entry, std::size_t index, bool
   double size = 0;
   double movement = 0;
   for (std::size_t p = 0; p < parts.size(); ++p) {
-    if (!(parts[p]->sketch->entries[entry].weight > 0)) continue;
+    if (!(parts[p]->projection->entries[entry].weight > 0)) continue;
     const double share = is_sum ? 1 : weight_of(*parts[p]) / weights;
     const double first = value(*parts[p]);
     const double change = value(*repeats[p]) - first;
@@ -105,10 +105,10 @@ Deviation Comparer::deviation(Field field, bool is_sum) const {
   Deviation found;
   double sizes = 0;  // Sum of the groups' squares, with their floors.
   for (std::size_t entry = 0; entry < entries; ++entry) {
-    const std::size_t count = (reference.sketch->entries[entry].*field).size();
-    std::vector<Squares> groups(count / protocol::kSketchColumns + 1);
+    const std::size_t count = (reference.projection->entries[entry].*field).size();
+    std::vector<Squares> groups(count / protocol::kProjectionColumns + 1);
     for (std::size_t index = 0; index < count; ++index)
-      groups[index / protocol::kSketchColumns].add(number(field, entry, index, is_sum));
+      groups[index / protocol::kProjectionColumns].add(number(field, entry, index, is_sum));
     Squares all;
     for (const Squares& group : groups) all.add(group);
     const double least = field == kGradient ? std::max(std::sqrt(all.size), earlier_norm) : 0;
@@ -131,8 +131,8 @@ Comparer comparer_of(std::span<const Reading> readings, double earlier_norm, boo
       .reference = readings.front(), .earlier_norm = earlier_norm, .may_overflow = may_overflow};
   for (const Reading& reading : readings) {
     if (reading.role == Reading::Role::Control) continue;
-    comparer.entries = std::min(comparer.entries, reading.sketch->entries.size());
-    comparer.tolerance = std::max(comparer.tolerance, reading.sketch->tolerance);
+    comparer.entries = std::min(comparer.entries, reading.projection->entries.size());
+    comparer.tolerance = std::max(comparer.tolerance, reading.projection->tolerance);
     if (reading.role != Reading::Role::Part) continue;
     const auto repeat = std::ranges::find_if(readings, [&](const Reading& other) {
       return other.role == Reading::Role::Repeat && other.range == reading.range;
@@ -149,7 +149,7 @@ Comparison compare_parts(Comparer comparer, std::span<const Reading> readings) {
   const double norm = std::sqrt(mean.total.reference);
   if (!(norm > 0)) return {Blind};
   const bool do_buffers_agree =
-      comparer.deviation(&protocol::Sketch::Entry::buffers, false).is_explained;
+      comparer.deviation(&protocol::Projection::Entry::buffers, false).is_explained;
   const Deviation sum = comparer.deviation(kGradient, true);
   // A limit from dither may be wide enough for both. A converged gradient is a mean in any case.
   const bool is_closer = comparer.dither.relative() > 0 && sum.total.error < mean.total.error;
@@ -164,7 +164,7 @@ Comparison compare_parts(Comparer comparer, std::span<const Reading> readings) {
   found.error = do_buffers_agree ? error / norm : HUGE_VAL;
   for (const Reading& reading : readings) {
     if (reading.role == Reading::Role::Control) continue;
-    if (reading.sketch->draws != comparer.reference.sketch->draws) return {FreeDraws};
+    if (reading.projection->draws != comparer.reference.projection->draws) return {FreeDraws};
     if (reading.role != Reading::Role::CrossCheck) continue;
     comparer.parts = comparer.repeats = {&reading};
     if (comparer.deviation(kGradient, false).is_explained) continue;
@@ -185,7 +185,7 @@ struct Controls {
 // `controls` has the swaps in the order of their numbers, and then the dithered reading.
 Controls read_controls(std::span<const Reading> controls, const Comparer& usual) {
   using enum Controls::Swaps;
-  const protocol::Sketch& first = *controls.front().sketch;
+  const protocol::Projection& first = *controls.front().projection;
   const auto deviation = [&](std::span<const Reading> others, double tolerance) {
     Comparer comparer{.reference = controls.front(),
                       .entries = first.entries.size(),
@@ -193,7 +193,7 @@ Controls read_controls(std::span<const Reading> controls, const Comparer& usual)
                       .earlier_norm = usual.earlier_norm,
                       .may_overflow = usual.may_overflow};
     for (const Reading& other : others) {
-      comparer.entries = std::min(comparer.entries, other.sketch->entries.size());
+      comparer.entries = std::min(comparer.entries, other.projection->entries.size());
       comparer.parts.push_back(&other);
     }
     comparer.repeats = comparer.parts;
@@ -206,10 +206,10 @@ Controls read_controls(std::span<const Reading> controls, const Comparer& usual)
   bool has_same_shapes = true;
   bool has_same_weights = true;
   for (const Reading& other : swapped) {
-    constexpr auto kWeight = &protocol::Sketch::Entry::weight;
-    has_same_shapes &= other.sketch->shapes == first.shapes;
+    constexpr auto kWeight = &protocol::Projection::Entry::weight;
+    has_same_shapes &= other.projection->shapes == first.shapes;
     has_same_weights &=
-        std::ranges::equal(other.sketch->entries, first.entries, {}, kWeight, kWeight);
+        std::ranges::equal(other.projection->entries, first.entries, {}, kWeight, kWeight);
   }
   // The limit is relative to three gradients together. With equal weights the backward passes have
   // one scale, so they round alike too, and the tolerance of one gradient is enough.

@@ -8,11 +8,11 @@
 #include "paceline/algo/sync/shares.h"
 #include "paceline/protocol/messages.h"
 
-// The arithmetic of an audit: which parts the workers compute, and what their sketches say.
+// The arithmetic of an audit: which parts the workers compute, and what their projections say.
 //
-// A sketch is a random projection of a gradient (Alon, Matias and Szegedy 1996). It is linear, so
-// the sketches of the parts add up to that of the whole if the gradients do. It also keeps norms on
-// average, so their difference shows how large an error is.
+// A projection is a few random sums of a gradient (Alon, Matias and Szegedy 1996). It is linear, so
+// the projections of the parts add up to that of the whole if the gradients do. It also keeps norms
+// on average, so their difference shows how large an error is.
 //
 // A GPU chooses the order of a sum by the card and by the tensor's shape. Below float32, the layers
 // amplify that rounding until correct parts differ from the whole by up to a tenth. Five controls
@@ -25,7 +25,7 @@
 namespace paceline::core::lockstep {
 
 // A forward and backward pass that only serves an audit. One worker computes some positions of the
-// audited batch with the audited weights, and sends a sketch of the gradient.
+// audited batch with the audited weights, and sends a projection of the gradient.
 struct Reading {
   enum class Role : std::uint8_t {
     Reference,  // All positions at once.
@@ -38,7 +38,7 @@ struct Reading {
   WorkerId worker;
   protocol::Range range;
   std::uint32_t window = 0;  // Accumulation windows of the worker since the audit began.
-  std::optional<protocol::Sketch> sketch = {};
+  std::optional<protocol::Projection> projection = {};
   std::uint8_t swaps = 0;  // As in Audit::Task, like the next field.
   double dither = 0;
 };
@@ -71,7 +71,7 @@ struct Comparison {
   double limit = 0;  // Largest relative error that would have passed.
 };
 
-// All readings have sketches, the first one is the reference, and any controls come last. A
+// All readings have projections, the first one is the reference, and any controls come last. A
 // gradient far below `earlier_norm` consists of rounding errors. With `may_overflow`, only finite
 // numbers count.
 Comparison compare(std::span<const Reading> readings, double earlier_norm, bool may_overflow);

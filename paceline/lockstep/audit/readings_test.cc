@@ -15,12 +15,12 @@ constexpr protocol::Range kAll{0, 4}, kSmall{0, 1}, kLarge{1, 3};
 // The gradient has two groups of tensors.
 Reading reading(Reading::Role role, protocol::Range range, std::uint32_t window, float first,
                 float second = 0) {
-  std::vector<float> gradient(2 * protocol::kSketchColumns);
+  std::vector<float> gradient(2 * protocol::kProjectionColumns);
   gradient.front() = first;
   gradient.back() = second;
   return {role, WorkerId{role == Reference ? 0U : 1U}, range, window,
-          protocol::Sketch{.entries = {{static_cast<double>(range.count), gradient}},
-                           .tolerance = 1e-3}};
+          protocol::Projection{.entries = {{static_cast<double>(range.count), gradient}},
+                               .tolerance = 1e-3}};
 }
 
 // The parts are 8 and `large`, in windows 0 and 1.
@@ -65,7 +65,7 @@ Comparison controlled(float whole, float last_swap, std::uint64_t shapes = 0, fl
   std::uint8_t swaps = 0;
   for (const float gradient : {5.F, 7.F, 4.F, last_swap})
     all.emplace_back(reading(Control, kAll, 0, gradient)).swaps = swaps++;
-  all.back().sketch->shapes = shapes;
+  all.back().projection->shapes = shapes;
   all.push_back(reading(Control, kAll, 0, 5 + dither));
   return compare(all, 0, false);
 }

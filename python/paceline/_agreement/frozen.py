@@ -1,7 +1,7 @@
 """Describes the frozen tensors, so that the run can tell rounding from other weights.
 
 PiSSA, LoftQ and merged adapters compute frozen weights on the card, so their last bits differ between machines. Each tensor therefore gets
-a count sketch: a few sums of all its values with random signs. Two sketches are about as far apart as their tensors.
+a projection: a few sums of all its values with random signs. Two projections are about as far apart as their tensors.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import torch
 from paceline._agreement.facts import Fact
 from paceline._state.tensors import bit_sums
 
-_SUMS = 16  # Numbers in a sketch.
+_SUMS = 16  # Numbers in a projection.
 _WIDTH, _ROWS = 257 * _SUMS, 256  # Shape of the values that one call adds up. A layer's columns do not line up with this width.
 _MAX_FACTS = 2048  # Above this number, tensors of one kind share a fact. Each checkpoint keeps all facts.
 _LEAST_ROUNDING = 2e-3  # Relative error of a float32 tensor that a card has computed with TF32.
@@ -40,12 +40,12 @@ def _facts_of(name: str, tensor: torch.Tensor) -> Iterator[Fact]:
     layout = f"{str(tensor.dtype).removeprefix('torch.')} {list(tensor.shape)}"
     values = torch.view_as_real(tensor.data) if tensor.is_complex() else tensor.data
     if _is_quantized(tensor):  # Each byte stands for a random number, so the squared distance is twice the share of other bytes.
-        yield _sketch(name, layout, values.contiguous().view(-1).view(torch.uint8), math.sqrt(2 * _ROUNDED_BYTES))
+        yield _project(name, layout, values.contiguous().view(-1).view(torch.uint8), math.sqrt(2 * _ROUNDED_BYTES))
     elif values.is_floating_point():
         rounding = max(torch.finfo(values.dtype).eps, _LEAST_ROUNDING)
-        yield _sketch(name, layout, values, rounding)
+        yield _project(name, layout, values, rounding)
         if values.ndim == 2 and len(values) >= _VOCABULARY:  # A script that adds a token draws this row at random.
-            yield _sketch(f"the last row of {name}", f"a row of {layout}", values[-1], rounding)
+            yield _project(f"the last row of {name}", f"a row of {layout}", values[-1], rounding)
     else:  # Nothing rounds an index or a mask.
         yield Fact("model", name, layout, [zlib.crc32(repr((name, bit_sums(values))).encode())])
 
@@ -58,7 +58,7 @@ def _is_quantized(tensor: torch.Tensor) -> bool:
     return tensor.ndim > 1 and tensor.dtype in (torch.uint8, torch.int8, torch.int32)
 
 
-def _sketch(name: str, layout: str, values: torch.Tensor, rounding: float) -> Fact:
+def _project(name: str, layout: str, values: torch.Tensor, rounding: float) -> Fact:
     """The fact's numbers are the norm and the sums. They need no matrix product, which autocast or TF32 would round."""
     random = numpy.random.RandomState(zlib.crc32(name.encode()))  # Its numbers are the same in all versions of NumPy.
 

@@ -117,8 +117,8 @@ class Audit(NamedTuple):
     tasks: Sequence[AuditTask] = ()
 
 
-class SketchEntry(NamedTuple):
-    """The fields of `protocol::Sketch::Entry`. None stands for a number that is not finite."""
+class ProjectionEntry(NamedTuple):
+    """The fields of `protocol::Projection::Entry`. None stands for a number that is not finite."""
 
     weight: float
     gradient: list[float | None]
@@ -126,12 +126,12 @@ class SketchEntry(NamedTuple):
 
 
 @dataclasses.dataclass
-class Sketch:
-    """The fields of `protocol::Sketch`."""
+class Projection:
+    """The fields of `protocol::Projection`."""
 
     audit: int = 0
     task: int = 0
-    entries: list[SketchEntry] = dataclasses.field(default_factory=list)
+    entries: list[ProjectionEntry] = dataclasses.field(default_factory=list)
     tolerance: float = 0.0
     draws: int = 0
     nanoseconds: int = 0
@@ -323,7 +323,7 @@ class ReplicaBackend(_CommonBackend, Protocol):
         Only a step with an exchange needs this call. All workers must make it before the same exchange.
         """
 
-    def send_sketch(self, sketch: Sketch) -> None:
+    def send_projection(self, projection: Projection) -> None:
         """Answers a task of an `Audit`."""
 
     def send_costs(self, step: int, costs: Sequence[float]) -> None:

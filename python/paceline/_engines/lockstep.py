@@ -29,9 +29,9 @@ from paceline._base.backend import (
     Part,
     PartRule,
     Pause,
+    Projection,
     Reason,
     Rerouted,
-    Sketch,
     Tally,
     Vote,
 )
@@ -46,7 +46,6 @@ from paceline._state import state
 from paceline._state.base import MergeTask
 from paceline._state.replica import BaseRole, Replica, essential_bytes
 from paceline.errors import InvalidArgument
-
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/lockstep/worker.
 _Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT", start=0)
@@ -315,9 +314,9 @@ class LockstepBackend:
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         self._library.paceline_lockstep_finding(int(effect), kind.encode(), text.encode(), number)
 
-    def send_sketch(self, sketch: Sketch) -> None:
-        fields = vars(sketch) | {"entries": [entry._asdict() for entry in sketch.entries]}
-        self._library.paceline_lockstep_sketch(json.dumps(fields, allow_nan=False).encode())
+    def send_projection(self, projection: Projection) -> None:
+        fields = vars(projection) | {"entries": [entry._asdict() for entry in projection.entries]}
+        self._library.paceline_lockstep_projection(json.dumps(fields, allow_nan=False).encode())
 
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
         self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))

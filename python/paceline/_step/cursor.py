@@ -26,8 +26,8 @@ from paceline._base.backend import (
     Part,
     PartRule,
     Pause,
+    Projection,
     Reason,
-    Sketch,
 )
 from paceline._data import contrast
 from paceline._data.division import Division, Iteration
@@ -490,7 +490,7 @@ class Cursor:
                 self.audited.dry_runs.append(window)
 
     def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
-        """Returns the iterations of a task, in a step that has these batches. If the task does not fit, it answers with an empty sketch."""
+        """Returns the iterations of a task, in a step that has these batches. A task that does not fit gets an empty projection."""
         span, audited, division = [task.begin, task.end], self._audited_batches(), self._setup.division
         if audited and division.batch_size:  # A small audit must not shrink with a short window.
             samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
@@ -503,7 +503,7 @@ class Cursor:
         shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
         if len(shapes) > 1 or not any(one.weight for one in iterations):
             assert self._backend.replicates
-            self._backend.send_sketch(Sketch(self.audited.number, task.number))
+            self._backend.send_projection(Projection(self.audited.number, task.number))
             return []
         return self._pad_with_dummies(self._cut(iterations), len(batches))
 

@@ -192,8 +192,8 @@ void TestScript::begin_phase() {
   worker_.begin_phase(options_.enroll);
 }
 
-// A sketch depends on the audited weights, so an audit fails if its workers have different ones.
-// Returns the time of the readings.
+// A projection depends on the audited weights, so an audit fails if its workers have different
+// ones. Returns the time of the readings.
 Duration TestScript::begin_readings() {
   const core::lockstep::Assignment& assignment = worker_.script().assignment;
   const protocol::Audit& audit = assignment.audit;
@@ -211,23 +211,24 @@ Duration TestScript::begin_readings() {
                                        : from_seconds(pass * program_.effort.reading));
     total += took;
     const float rounded = audited_.second * (1 + program_.rounding * (dither > 0 ? 2 : 1 / size));
-    sketches_.push_back({.audit = audit.number,
-                         .task = index,
-                         .entries = {{size, {rounded / (differs ? size : 1)}}},
-                         .tolerance = 1e-4,
-                         .nanoseconds = static_cast<std::uint64_t>(took.count()),
-                         .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
+    projections_.push_back({.audit = audit.number,
+                            .task = index,
+                            .entries = {{size, {rounded / (differs ? size : 1)}}},
+                            .tolerance = 1e-4,
+                            .nanoseconds = static_cast<std::uint64_t>(took.count()),
+                            .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
   }
   return total;
 }
 
-void TestScript::send_sketches() {
-  for (const protocol::Sketch& sketch : std::exchange(sketches_, {})) worker_.link().send(sketch);
+void TestScript::send_projections() {
+  for (const protocol::Projection& projection : std::exchange(projections_, {}))
+    worker_.link().send(projection);
 }
 
 bool TestScript::end_audit() {
   listener_.note("has made its dry runs");
-  send_sketches();
+  send_projections();
   return go(&TestScript::ask);
 }
 
@@ -412,7 +413,7 @@ void TestScript::update(double weight) {
 }
 
 bool TestScript::end_step() {
-  send_sketches();
+  send_projections();
   Script::end_step();
   if (std::exchange(readings_, {}) > Duration{})  // The script alone would have made none.
     worker_.loop().end_lap(to_seconds(2 * options_.exchanges * half_), {});

@@ -75,7 +75,7 @@ class TestScript final : public Script {
   Duration warm_up();
   Duration evaluation() const;
   void send_costs();
-  void send_sketches();
+  void send_projections();
   std::uint64_t sync_step() const;
   bool after_validation(State next);
   bool take_assignment();
@@ -95,8 +95,8 @@ class TestScript final : public Script {
   std::uint64_t steps_ = 0;
   std::uint64_t validated_ = 0;              // Step of the last validation.
   Tallies tallies_;                          // Of the step.
-  std::pair<std::uint64_t, float> audited_;  // Number of the audit, and a sketch of its weights.
-  std::vector<protocol::Sketch> sketches_;
+  std::pair<std::uint64_t, float> audited_;  // An audit's number, and its projected weights.
+  std::vector<protocol::Projection> projections_;
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
   std::uint64_t group_ = 0;                   // The group that it has joined.

@@ -48,10 +48,10 @@ bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
   return false;
 }
 
-void Audits::take(WorkerId worker, const protocol::Sketch& sketch) {
-  const std::uint64_t positions = attempt_ ? attempt_->take(worker, sketch) : 0;
+void Audits::take(WorkerId worker, const protocol::Projection& projection) {
+  const std::uint64_t positions = attempt_ ? attempt_->take(worker, projection) : 0;
   if (positions == 0) return;
-  run_.step_times.observe(worker, positions, sketch);
+  run_.step_times.observe(worker, positions, projection);
   schedule_.note_reader(worker);
 }
 

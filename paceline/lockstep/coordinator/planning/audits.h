@@ -29,7 +29,7 @@ class Audits {
   // ---- what the run learns
   // Returns true if it concerns only audits.
   bool take(WorkerId worker, const protocol::Finding& finding);
-  void take(WorkerId worker, const protocol::Sketch& sketch);
+  void take(WorkerId worker, const protocol::Projection& projection);
   void forget(WorkerId worker);  // It has left the run or the plan.
   void restart() { attempt_.reset(); }
   // Call it after each round and at each barrier. The caller must follow the findings.

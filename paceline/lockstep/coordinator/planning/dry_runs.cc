@@ -44,12 +44,12 @@ void DryRuns::order(WorkerId member, protocol::Audit audit) {
   run_.out.send(worker_node(member), std::move(audit));
 }
 
-void DryRuns::take(WorkerId worker, const protocol::Sketch& sketch) {
-  if (!orders_.contains(worker) || orders_[worker].open.number != sketch.audit) return;
+void DryRuns::take(WorkerId worker, const protocol::Projection& projection) {
+  if (!orders_.contains(worker) || orders_[worker].open.number != projection.audit) return;
   std::vector<protocol::Audit::Task>& tasks = orders_[worker].open.tasks;
-  const auto task = std::ranges::find(tasks, sketch.task, &protocol::Audit::Task::index);
+  const auto task = std::ranges::find(tasks, projection.task, &protocol::Audit::Task::index);
   if (task == tasks.end()) return;
-  if (sketch.audit == 0) run_.step_times.observe(worker, task->range.count, sketch);
+  if (projection.audit == 0) run_.step_times.observe(worker, task->range.count, projection);
   tasks.erase(task);
 }
 

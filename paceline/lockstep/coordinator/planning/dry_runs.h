@@ -27,7 +27,7 @@ class DryRuns {
   void calibrate(WorkerId member);
   void allow_calibration(WorkerId worker) { calibrated_.erase(worker); }  // once more
   void order(WorkerId member, protocol::Audit audit);
-  void take(WorkerId worker, const protocol::Sketch& sketch);
+  void take(WorkerId worker, const protocol::Projection& projection);
   void forget(WorkerId worker);
   // Frees the busy workers for training. Returns false if there are none.
   bool cancel(std::uint64_t step);
@@ -41,7 +41,7 @@ class DryRuns {
 
  private:
   struct Order {
-    protocol::Audit open;  // Has the tasks without a sketch.
+    protocol::Audit open;  // Has the tasks without a projection.
     Time sent{};
     std::uint64_t own_step = 0;  // The step of the worker's replica.
     std::uint64_t aligned_step = 0;

@@ -47,10 +47,10 @@ class Scheduler {
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Probe& answer);
-  void take(WorkerId worker, const protocol::Sketch& sketch) {
-    audits_.take(worker, sketch);
-    dry_runs_.take(worker, sketch);
-    low_rank_.take(sketch);
+  void take(WorkerId worker, const protocol::Projection& projection) {
+    audits_.take(worker, projection);
+    dry_runs_.take(worker, projection);
+    low_rank_.take(projection);
   }
   void take(WorkerId worker, const protocol::Costs& costs) {
     if (worker == run_.roster.main()) job_.costs.take(costs, run_.progress.step());

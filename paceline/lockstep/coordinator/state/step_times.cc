@@ -93,11 +93,12 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
 
 // An audit's reading runs without torch.compile, and with hooks on its operators. So its time is
 // only an upper bound for a real pass.
-void StepTimes::observe(WorkerId member, std::uint64_t positions, const protocol::Sketch& sketch) {
-  if (sketch.nanoseconds == 0) return;  // The batch was too short for the task.
+void StepTimes::observe(WorkerId member, std::uint64_t positions,
+                        const protocol::Projection& projection) {
+  if (projection.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
-  const Pass pass{static_cast<double>(positions), to_seconds(duration_of(sketch.nanoseconds))};
-  if (sketch.audit == 0) return trial.add(pass);
+  const Pass pass{static_cast<double>(positions), to_seconds(duration_of(projection.nanoseconds))};
+  if (projection.audit == 0) return trial.add(pass);
   if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
 }
 

@@ -1,7 +1,7 @@
 """Computes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them.
 
 An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. A reading is the forward and backward pass
-over one part, or over the whole. The worker sends only a small sketch of its gradient.
+over one part, or over the whole. The worker sends only a small projection of its gradient.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import numpy
 import torch
 
 from paceline import _compat, _patches
-from paceline._base.backend import Backend, Sketch, SketchEntry
+from paceline._base.backend import Backend, Projection, ProjectionEntry
 from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, call_alike
@@ -30,25 +30,25 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers import rounding
 from paceline._step.watchers.noise import NoiseWatch
-from paceline._step.watchers.sketch import sketch
+from paceline._step.watchers.projection import project
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
 
-_MAX_ENTRIES = 16  # The limit of `protocol::Sketch`.
+_MAX_ENTRIES = 16  # The limit of `protocol::Projection`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
 
 
 class _Reading:
-    """Sketches what one window would send in each of its exchanges."""
+    """Projects what one window would send in each of its exchanges."""
 
     def __init__(self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool) -> None:
         model = self._model = replica.model
         self._gradients, self._has_all_iterations = gradients, has_all_iterations
         self.stash = stash
-        self.result = Sketch()
+        self.result = Projection()
         self._precision = rounding.TF32 if model.accelerators() else rounding.precision_of_cpu()
         self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
-        self._earlier: torch.Tensor | None = None  # Sketch of the gradients before the open entry's first backward pass.
+        self._earlier: torch.Tensor | None = None  # Projection of the gradients before the open entry's first backward pass.
         self._closed = 0  # Entries that are final.
         self.is_updating = False
         self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
@@ -56,7 +56,7 @@ class _Reading:
 
     def before_backward(self, roots: Sequence[Any]) -> None:
         if self._earlier is None:
-            self._earlier = self._sketch_gradients()
+            self._earlier = self._project_gradients()
             self._note_types(dtype for node in _compat.graph_nodes(roots) for dtype in _compat.result_types(node))
 
     def after_backward(self, is_exchanged: bool) -> None:
@@ -94,14 +94,14 @@ class _Reading:
         self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self._precision <= rounding.TF32
         self.result.roundoff, self.result.tolerance = self._precision
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
-            with _compat.without_operator_modes():  # They would make the sketch as slow as the iteration.
-                gradient = self._sketch_gradients() * factor - (0 if self._earlier is None else self._earlier)
+            with _compat.without_operator_modes():  # They would make the projection as slow as the iteration.
+                gradient = self._project_gradients() * factor - (0 if self._earlier is None else self._earlier)
                 changes = map(_change, self._buffers, [*model.buffers(), *self._counters()])
-                entry = SketchEntry(weight, _listed(gradient), _listed(sketch(changes)) if self._buffers else [])
+                entry = ProjectionEntry(weight, _listed(gradient), _listed(project(changes)) if self._buffers else [])
                 self.result.entries[self._closed :] = [entry]
 
-    def _sketch_gradients(self) -> torch.Tensor:
-        return sketch(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+    def _project_gradients(self) -> torch.Tensor:
+        return project(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
 
     def _counters(self) -> list[torch.Tensor]:
         """No exchange averages integer buffers, so a part must change them as the whole batch does."""
@@ -109,7 +109,7 @@ class _Reading:
 
 
 class Auditor(Watcher):
-    """Sends a `Sketch` for each window that has a task. A calibration's sketch has only the time.
+    """Sends a `Projection` for each window that has a task. A calibration's projection has only the time.
 
     A reading runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws have fixed values, and its
     batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
@@ -239,11 +239,11 @@ class Auditor(Watcher):
         self._close_window()
         if began is None or window.task is None:
             return
-        result, seconds = reading.result if reading else Sketch(), self._script_seconds() - began
+        result, seconds = reading.result if reading else Projection(), self._script_seconds() - began
         seconds /= self._setup.relative_cost(window.iterations)
         result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, round(1e9 * seconds)
         assert self._backend.replicates
-        self._backend.send_sketch(result)
+        self._backend.send_projection(result)
         step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:
             self._cursor.end_dry_run()

@@ -10,12 +10,12 @@ import torch
 
 from paceline._base import transfers
 
-_GROUPS, _COLUMNS = 32, 8  # The second is `protocol::kSketchColumns`.
+_GROUPS, _COLUMNS = 32, 8  # The second is `protocol::kProjectionColumns`.
 _WIDTH = 1021  # A prime, so that the rows of a matrix do not line up.
 _CHUNK = 256 * _WIDTH  # Numbers that are copied at once.
 
 
-def sketch(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
+def project(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
     """Returns float64 [256] on the CPU. Tensor i adds to the numbers of group i % 32, and None stands for zeros."""
     sums: dict[torch.device, torch.Tensor] = {}
     for number, tensor in enumerate(tensors):
