@@ -230,11 +230,10 @@ struct PartRule {
   bool operator==(const PartRule&) const = default;
 };
 
-// A worker computes parts of the audited batch without training on them, and sends a Projection for
-// each (lockstep/audit). It switches random draws and batch norm off for them. Orders with the same
-// `number` use the same batch: the one at which the first of them arrived. A script's own loop also
-// keeps the weights of that moment. The order is a part of Assign, or a message of its own for a
-// worker that has no round.
+// A worker's share of an audit. The worker computes parts of the audited batch without training on
+// them, and sends a Projection for each (lockstep/audit). It switches random draws and batch norm
+// off for them. Orders with the same `number` use the same batch: the one at which the first of
+// them arrived. A script's own loop also keeps the weights of that moment.
 struct Audit {
   struct Task {
     std::uint32_t index = 0;
@@ -244,16 +243,36 @@ struct Audit {
     double dither = 0;       // Largest relative change of each matrix product.
     bool operator==(const Task&) const = default;
   };
-  std::uint64_t number = 0;  // 0: no audit. Tasks then only warm a worker up, and time it.
+  std::uint64_t number = 0;  // Audits count from 1, so 0 means none.
   std::vector<Task> tasks = {};
-  PartRule rule = {};  // Set only in a message.
   bool operator==(const Audit&) const = default;
+};
+
+// The coordinator gives a share of an audit to a worker that has no round.
+struct BackgroundAudit {
+  Audit audit = {};
+  PartRule rule = {};
+  bool operator==(const BackgroundAudit&) const = default;
+};
+
+// The coordinator lets a worker without a round compute tasks that warm it up and show its speed.
+struct Calibrate {
+  std::vector<Audit::Task> tasks = {};
+  PartRule rule = {};
+  bool operator==(const Calibrate&) const = default;
+};
+
+// The coordinator tells the main worker that the plan leaves it out. Its script may still run its
+// loop on dummy batches while the others wait. With the rule, it can make these batches small.
+struct SitOut {
+  PartRule rule = {};
+  bool operator==(const SitOut&) const = default;
 };
 
 // A projection has this number of floats for each group of tensors.
 inline constexpr std::size_t kProjectionColumns = 8;
 
-// A worker has computed a task of an Audit.
+// A worker has computed a task. A task of Calibrate belongs to no audit, and yields only a time.
 struct Projection {
   struct Entry {
     double weight = 0;  // As in Bucket.

@@ -22,15 +22,17 @@ namespace paceline::protocol {
 inline constexpr std::uint32_t kProtocolVersion = 39;
 
 // A message's position in this list, from 1, is its type number on the wire.
-using MessageVariant = std::variant<
-    Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready, Lease, Parameters,
-    Pull, Push, PushAck, PushQuery, PushMissing, PushRefused, Dropped, Held, Decide, Decided,
-    Progress, Ask, Evaluate, Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
-    Copy, CommitMarker, Enroll, Probe, Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver,
-    FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-    Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, Audit, Merged, Decisions,
-    Rebase, Invitation, Projection, PushBucket, ScriptTiming, Costs, SharedEvaluation, Begun,
-    DropSpare, GroupStore, GroupFormed, GroupFailed, GroupBusy, LeaveGroup>;
+using MessageVariant =
+    std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
+                 Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
+                 Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
+                 Failed, Goodbye, Finish, Extend, Extension, Copy, CommitMarker, Enroll, Probe,
+                 Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
+                 ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
+                 BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket,
+                 ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed,
+                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

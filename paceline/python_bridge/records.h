@@ -78,9 +78,8 @@ inline void to_json(nlohmann::json& object, const Audit::Task& task) {
             {"dither", dither}};
 }
 
-// The assignment has the rule.
 inline void to_json(nlohmann::json& object, const Audit& audit) {
-  const auto& [number, tasks, rule] = audit;
+  const auto& [number, tasks] = audit;
   object = {{"number", number}, {"tasks", tasks}};
 }
 

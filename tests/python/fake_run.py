@@ -174,7 +174,9 @@ class FakeBackend:
             return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(1, self.tasks))
         if self.rank and self.calibrations < run.calibrations:
             self.calibrations += 1
-            return Pause(Reason.AUDIT, 0, rule=run.rule, audit=Audit(0, [AuditTask(0, 0, 2), AuditTask(1, 0, 4), AuditTask(2, 0, 2)]))
+            return Pause(
+                Reason.CALIBRATE, 0, rule=run.rule, audit=Audit(tasks=[AuditTask(0, 0, 2), AuditTask(1, 0, 4), AuditTask(2, 0, 2)])
+            )
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
             run_epoch, state, weights = run.snapshots[self.step]

@@ -188,7 +188,7 @@ def test_a_calibration_that_moves_an_average_needs_a_restore(monkeypatch):
         session.add_average([average := torch.zeros(2, 2)])
         train(session, backward=lambda loss, _: (loss.backward(), average.add_(session.should_step())), depends_on_iteration_count=False)
 
-    orders, usual = [Pause(Reason.AUDIT, 2, audit=Audit(0, [AuditTask(0, 0, 2)]))], FakeBackend.next
+    orders, usual = [Pause(Reason.CALIBRATE, 2, audit=Audit(tasks=[AuditTask(0, 0, 2)]))], FakeBackend.next
     monkeypatch.setattr(FakeBackend, "next", next_or_calibration)
     (run := FakeRun(lambda _: [16])).train(script, 1)
     assert (Effect.DIFFERENCE, "averaged_weights") in run.findings

@@ -8,7 +8,7 @@
 namespace paceline::core::lockstep {
 
 void ScriptLoop::link_down() {
-  orders_.audit.reset();
+  orders_.idle.reset();
   reported_.reset();
 }
 
@@ -110,9 +110,9 @@ Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t 
   report();
   const bool is_flushed = !rounds_.empty() && rounds_.released() < orders_.flush;
   if (const auto action = is_flushed ? wind_down() : duty()) return answer(*action);
-  if (const auto audit = std::exchange(orders_.audit, std::nullopt); audit && rounds_.empty()) {
-    script_.assignment = {.rule = audit->rule, .audit = *audit};
-    return answer(Action::Audit);
+  if (const auto order = std::exchange(orders_.idle, std::nullopt); order && rounds_.empty()) {
+    script_.assignment = {.rule = order->rule, .audit = order->audit};
+    return answer(order->action);
   }
   if (is_over) return answer(over->run_epoch > epoch ? Action::Behind : Action::Return);
   if (script_.is_behind) rounds_.abandon(0);  // A round may have crossed the report that says so.

@@ -23,12 +23,19 @@ struct WorkerOptions {
 // Invariant: the worker reports, gives its replica and loads one only between two steps.
 class ScriptLoop {
  public:
+  // An order for a script that has no round.
+  struct IdleOrder {
+    Action action;  // Audit, Calibrate or SitOut.
+    protocol::PartRule rule;
+    protocol::Audit audit;
+  };
+
   // What the coordinator wants. The script learns of it when it asks next.
   struct Orders {
     std::uint64_t flush = 0;  // Last round that should end early.
     std::uint64_t roll_call = 0;
     std::optional<protocol::EpochOver> over;
-    std::optional<protocol::Audit> audit;
+    std::optional<IdleOrder> idle;
     bool wake = false;  // Ends linger().
   };
 

@@ -27,6 +27,8 @@ enum class Action : std::uint8_t {
   Audit,           // It computes the tasks of Assignment::audit without changing anything.
   BriefSnapshot,   // It calls done() with the essential part of its state.
   ResultSnapshot,  // The same with its model.
+  Calibrate,       // It only times the tasks of Assignment::audit, without changing anything.
+  SitOut,          // It notes Assignment::rule, and asks again.
 };
 
 constexpr bool is_snapshot(Action action) {

@@ -110,7 +110,15 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       [&](const protocol::Flush& flush) { orders.flush = flush.round; },
       [&](const protocol::RollCall& call) { orders.roll_call = call.round; },
       [&](const protocol::Ready&) { orders.wake = true; },
-      [&](const protocol::Audit& audit) { orders.audit = audit; },
+      [&](const protocol::BackgroundAudit& order) {
+        orders.idle = {Action::Audit, order.rule, order.audit};
+      },
+      [&](const protocol::Calibrate& order) {
+        orders.idle = {Action::Calibrate, order.rule, {.tasks = order.tasks}};
+      },
+      [&](const protocol::SitOut& order) {
+        orders.idle = {Action::SitOut, order.rule, {}};
+      },
       [&](const protocol::EpochOver& over) { orders.over = over; },
       [&](const protocol::ReplicaOffer& offer) {
         if (offer.round > 0) orders.over.reset();

@@ -240,6 +240,8 @@ class Reason(enum.Enum):
     BEHIND = enum.auto()  # The run is in a later epoch.
     RESTORED = enum.auto()  # The back end has called `Replica.restore`. The session asks again.
     AUDIT = enum.auto()  # The worker computes a background audit, which runs outside the training steps.
+    CALIBRATE = enum.auto()  # The worker only times the tasks, which also warms it up.
+    SIT_OUT = enum.auto()  # The plan leaves out this main worker. The rule tells it how small a dummy batch may be.
 
 
 class Pause(NamedTuple):
@@ -248,8 +250,8 @@ class Pause(NamedTuple):
     reason: Reason
     step: int  # The replica's next step.
     run_epoch: int = 0  # The run's epoch, with BEHIND.
-    rule: PartRule = PartRule()  # Only AUDIT sets `rule` and `audit`.
-    audit: Audit = Audit()
+    rule: PartRule = PartRule()  # With AUDIT, CALIBRATE and SIT_OUT.
+    audit: Audit = Audit()  # With AUDIT. CALIBRATE sets only its tasks.
 
 
 class Effect(enum.IntEnum):

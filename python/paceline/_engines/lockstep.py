@@ -48,7 +48,9 @@ from paceline._state.replica import BaseRole, Replica, essential_bytes
 from paceline.errors import InvalidArgument
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/lockstep/worker.
-_Action = enum.IntEnum("_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT", start=0)
+_Action = enum.IntEnum(
+    "_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT CALIBRATE SIT_OUT", start=0
+)
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
 
@@ -213,9 +215,10 @@ class LockstepBackend:
             self._is_over = True
             raise process.ending(self._settings.is_main_now, self._library.paceline_lockstep_ending)
         reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
+        orders: dict[int, Reason] = {_Action.AUDIT: Reason.AUDIT, _Action.CALIBRATE: Reason.CALIBRATE, _Action.SIT_OUT: Reason.SIT_OUT}
         position = self._position()
-        if action == _Action.AUDIT:
-            return Pause(Reason.AUDIT, position["next_step"], rule=PartRule(**position["rule"]), audit=_audit(**position["audit"]))
+        if action in orders:
+            return Pause(orders[action], position["next_step"], rule=PartRule(**position["rule"]), audit=_audit(**position["audit"]))
         return Pause(reasons[action], position["next_step"], position["run_epoch"])
 
     def _position(self) -> dict[str, Any]:

@@ -164,9 +164,8 @@ class Cursor:
                 self.audited.dry_runs.clear()
                 self._apply_rule(answer.rule)
                 return answer
-            if answer.reason is Reason.AUDIT:
-                self._apply_rule(answer.rule)
-                self._begin_background_audit(answer.audit)
+            if answer.reason in (Reason.AUDIT, Reason.CALIBRATE, Reason.SIT_OUT):
+                self._take_idle_order(answer)
                 return self._next_assignment(may_read)
             self._apply_pause(answer)
             if answer.reason is Reason.COMPLETE and sync_step and sync_step <= self.progress.step and self._backend.replicates:
@@ -449,7 +448,7 @@ class Cursor:
             self._begin_audit(audit, batches, 0)
         if not self._setup.has_own_loop:
             self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
-            self._queue_dry_runs(audit)
+            self._queue_dry_runs(audit, Kind.DRY_RUN)
             return self._next_of_audit()
         if assignment.parts:
             return window
@@ -458,20 +457,27 @@ class Cursor:
                 return dataclasses.replace(window, kind=Kind.READING, iterations=iterations, task=task)
         return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
 
-    def _begin_background_audit(self, audit: Audit) -> None:
-        """Queues the dry runs of an audit that runs outside the training steps.
+    def _take_idle_order(self, pause: Pause) -> None:
+        self._apply_rule(pause.rule)
+        if pause.reason is Reason.SIT_OUT:
+            self.audited = AuditState()
+        else:
+            self._begin_dry_runs(pause.audit, Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_RUN)
+
+    def _begin_dry_runs(self, audit: Audit, kind: Kind) -> None:
+        """Queues the dry runs of a background audit or a calibration.
 
         Any batches will do, because this worker may not know the run's order of the data yet. It takes them from the middle of the epoch,
         because some samplers put the longest batch first.
         """
         order, epoch = self._setup.order, self.progress.epoch
-        if order is None:  # An audit without tasks brings the rule to a main worker that sits out, also without a loader.
+        if order is None:  # A script without a loader has no batches for dry runs.
             return
         if isinstance(order, Stream):
             self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
         else:
             self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
-        self._queue_dry_runs(audit)
+        self._queue_dry_runs(audit, kind)
 
     def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
         """Takes the candidates from `first` on. It leaves out the last batch if it can, because that one may be short."""
@@ -481,8 +487,7 @@ class Cursor:
             candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
             self.audited = AuditState(audit.number, candidates, self.rule.multiple)
 
-    def _queue_dry_runs(self, audit: Audit) -> None:
-        kind = Kind.DRY_RUN if audit.number else Kind.CALIBRATION
+    def _queue_dry_runs(self, audit: Audit, kind: Kind) -> None:
         for task in audit.tasks:
             batches = self._audited_batches()
             if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:

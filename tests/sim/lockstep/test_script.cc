@@ -117,7 +117,8 @@ bool TestScript::ask() {
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&TestScript::validate);
   if (action == Action::Train) return take_assignment();
-  if (action == Action::Audit) return go(&TestScript::end_audit, begin_readings());
+  if (action == Action::Audit || action == Action::Calibrate || action == Action::SitOut)
+    return go(&TestScript::end_audit, begin_readings());
   if (action != Action::Return && action != Action::Behind) return serve(action);
   listener_.note(cat(action == Action::Return ? "ends" : "passes", " epoch ", loop_.epoch));
   if (action == Action::Return) {

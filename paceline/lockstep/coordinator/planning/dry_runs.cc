@@ -26,22 +26,28 @@ void DryRuns::calibrate(WorkerId member) {
   const std::uint64_t wanted = std::min(std::max(2 * small, batch.samples / 4), most);
   const std::uint64_t large = std::max(small, wanted - wanted % small);
   calibrated_.insert(member);
-  order(member, {.tasks = {{0, {0, small}}, {1, {0, large}}, {2, {0, small}}}});
+  const std::vector<protocol::Audit::Task> tasks{{0, {0, small}}, {1, {0, large}}, {2, {0, small}}};
+  expect(member, {.tasks = tasks});
+  run_.out.send(worker_node(member), protocol::Calibrate{tasks, run_.progress.rule()});
   run_.out.log(Level::Info, cat("worker ", member, " warms up while the others train"));
   if (run_.stats_of(member).state != Metrics::State::SitsOut)
     run_.metrics.set_state(member, Metrics::State::CatchingUp);
 }
 
+void DryRuns::order(WorkerId member, protocol::Audit audit) {
+  expect(member, audit);
+  run_.out.send(worker_node(member),
+                protocol::BackgroundAudit{std::move(audit), run_.progress.rule()});
+}
+
 // A plain loop spends one iteration on each task, so it is aligned that many steps later. Under a
 // framework, dry runs add no iterations, so the worker can join after the next step.
-void DryRuns::order(WorkerId member, protocol::Audit audit) {
+void DryRuns::expect(WorkerId member, const protocol::Audit& audit) {
   const std::uint64_t step = run_.roster.at(member).report->position.step;
   Order& last = orders_[member];
   const std::uint64_t windows = job_.script.auditing.can_add_dry_runs ? 1 : audit.tasks.size();
-  audit.rule = run_.progress.rule();
   last = {audit, run_.out.now(), step,
           (last.own_step == step ? last.aligned_step : step) + windows};
-  run_.out.send(worker_node(member), std::move(audit));
 }
 
 void DryRuns::take(WorkerId worker, const protocol::Projection& projection) {

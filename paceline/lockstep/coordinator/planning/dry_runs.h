@@ -47,6 +47,8 @@ class DryRuns {
     std::uint64_t aligned_step = 0;
   };
 
+  void expect(WorkerId member, const protocol::Audit& audit);
+
   RunState& run_;
   const Job& job_;
   std::map<WorkerId, Order> orders_;

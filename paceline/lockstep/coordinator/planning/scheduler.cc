@@ -508,11 +508,9 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
   run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
   inform_user(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
-  // A main script that sits out may still run its loop on dummy batches, while the others wait. An
-  // Audit without tasks tells it the rule for parts, so that it can make these batches small.
   const WorkerId main = run_.roster.main();
   if (before.shares.contains(main) && !plan_.shares.contains(main) && !audits_.is_background())
-    run_.out.send(worker_node(main), protocol::Audit{.rule = run_.progress.rule()});
+    run_.out.send(worker_node(main), protocol::SitOut{run_.progress.rule()});
   const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
   if (std::ranges::any_of(plan_.shares, is_trusted)) return;
   run_.findings.take({protocol::Finding::Effect::Note, "foreign_weights",
