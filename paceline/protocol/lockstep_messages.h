@@ -345,8 +345,11 @@ struct Skips {
   auto operator<=>(const Skips&) const = default;
 };
 
-// How well a worker knows the number that it votes for.
+// How well a worker knows the number of seeds that it votes for.
 enum class Certainty : std::uint8_t { None, Counted, Known };
+
+// The worker whose learning-rate schedulers have got a value: none, the main worker or another one.
+enum class ValueSource : std::uint8_t { None, Main, Other };
 
 // A script sends a vote with each vector, so that all scripts of a step decide alike. All votes
 // have the same size on the wire.
@@ -356,6 +359,8 @@ struct Vote {
   bool needs_resend = false;              // The gradient needs one more exchange than usual.
   Certainty certainty = Certainty::None;  // Of `seeds`.
   double seeds = 0;  // Number of seeds that other loaders have drawn. It decides the next shuffle.
+  ValueSource scheduler_source = ValueSource::None;
+  double scheduler_value = 0;  // Sum of the magnitudes that the script has given its schedulers.
   bool operator==(const Vote&) const = default;
 };
 

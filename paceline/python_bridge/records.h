@@ -27,7 +27,8 @@ PACELINE_RECORD(PartRule, multiple, audit_result, exchanges_each_batch)
 
 // Python's Vote has the fields of Skips among its own.
 void visit_vote(auto& vote, const auto& visit) {
-  auto& [skips, vetoes_repeat, needs_resend, certainty, seeds] = vote;
+  auto& [skips, vetoes_repeat, needs_resend, certainty, seeds, scheduler_source, scheduler_value] =
+      vote;
   auto& [backward, update, earlier] = skips;
   visit("skips_backward", backward);
   visit("skips_update", update);
@@ -36,6 +37,8 @@ void visit_vote(auto& vote, const auto& visit) {
   visit("needs_resend", needs_resend);
   visit("certainty", certainty);
   visit("seeds", seeds);
+  visit("scheduler_source", scheduler_source);
+  visit("scheduler_value", scheduler_value);
 }
 
 inline void to_json(nlohmann::json& object, const Vote& vote) {

@@ -71,6 +71,7 @@ def test_structs_have_the_same_layout(interface):
         (backend.AuditResult, "protocol/lockstep_messages.h", "AuditResult"),
         (backend.Certainty, "protocol/lockstep_messages.h", "Certainty"),
         (backend.Effect, "protocol/lockstep_messages.h", "Effect"),
+        (backend.ValueSource, "protocol/lockstep_messages.h", "ValueSource"),
         (lockstep._Action, "lockstep/worker/script_state.h", "Action"),
         (lockstep._Outcome, "lockstep/worker/gradient_stepper.h", "Outcome"),
         (lockstep._Task, "lockstep/worker/merger.h", "Kind"),

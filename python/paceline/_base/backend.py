@@ -148,6 +148,14 @@ class Certainty(enum.IntEnum):
     KNOWN = 2
 
 
+class ValueSource(enum.IntEnum):
+    """The values of `protocol::ValueSource`."""
+
+    NONE = 0
+    MAIN = 1
+    OTHER = 2
+
+
 class Vote(NamedTuple):
     """The fields of `protocol::Vote`."""
 
@@ -158,6 +166,8 @@ class Vote(NamedTuple):
     needs_resend: bool = False
     certainty: int = Certainty.NONE
     seeds: float = 0
+    scheduler_source: int = ValueSource.NONE
+    scheduler_value: float = 0
 
 
 class Tally(NamedTuple):

@@ -20,7 +20,7 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Exchange, Rerouted, Vote
+from paceline._base.backend import Assignment, Exchange, Rerouted, ValueSource, Vote
 from paceline._base.clock import clock
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel, FlatView
@@ -35,6 +35,13 @@ _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until t
 def _norm(tensors: Sequence[torch.Tensor]) -> float:
     """Returns the Euclidean norm of all numbers. It waits once for each device other than the CPU."""
     return float(Norm(tensors))
+
+
+class SchedulerBallot(NamedTuple):
+    """The part of a `Vote` that compares the values of the workers' schedulers."""
+
+    source: int = ValueSource.NONE
+    value: float = 0.0
 
 
 class _Sent(NamedTuple):
@@ -95,8 +102,7 @@ class GradientAverager:
     loss
         Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
     ballot, tallied
-        This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`). The vote borrows the fields
-        `certainty` and `seeds`. They are free here, because `SeedVote` makes an exchange of its own.
+        This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`).
     is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
@@ -137,7 +143,7 @@ class GradientAverager:
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
-        self.ballot = self.tallied = Vote()
+        self.ballot = self.tallied = SchedulerBallot()
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
         self._pending_writes = math.inf  # Writes to the gradients at the end of a backward pass without an exchange.
@@ -198,7 +204,7 @@ class GradientAverager:
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
-        self.ballot = self.tallied = Vote()
+        self.ballot = self.tallied = SchedulerBallot()
         self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
@@ -295,7 +301,8 @@ class GradientAverager:
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        exchange.vote(vote._replace(needs_resend=self._needs_resend, certainty=self.ballot.certainty, seeds=self.ballot.seeds))
+        source, value = self.ballot
+        exchange.vote(vote._replace(needs_resend=self._needs_resend, scheduler_source=source, scheduler_value=value))
         exchange.ready(0, float(self._sent_weight))
         return _Sent(gradients, buffers, own_buffers)
 
@@ -336,7 +343,7 @@ class GradientAverager:
             return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
-        self.tallied = tally.result
+        self.tallied = SchedulerBallot(tally.result.scheduler_source, tally.result.scheduler_value)
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat

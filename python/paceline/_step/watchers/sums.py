@@ -17,12 +17,12 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paceline import _compat, _patches
 from paceline._base import advice
-from paceline._base.backend import Backend, Certainty, Vote, report_unchecked
+from paceline._base.backend import Backend, ValueSource, report_unchecked
 from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
-from paceline._step.gradients import GradientAverager
+from paceline._step.gradients import GradientAverager, SchedulerBallot
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
 from paceline._step.watchers.watcher import Watcher
@@ -31,7 +31,7 @@ from paceline._step.window import Window
 _FIRST_LINES = 30  # Epochs that get a line, however short they are.
 _LINE_INTERVAL = 5.0  # Least seconds between two later lines.
 _TOLERANCE = 1e-3  # Relative difference between two validations that different devices explain.
-_MAX_BALLOT = 2.0**36  # protocol::kMaxSteps
+_MAX_BALLOT = 2.0**36  # Replaces larger values and NaN, because a vote must be finite.
 
 _thread = threading.local()  # Its `gradients` are set during a window.
 
@@ -187,19 +187,19 @@ class SchedulerWatch(Watcher):
         self._has_followed_suspect = bool(self._suspect)
         if self._open:
             total = sum(value for _, value in self._open)
-            certainty = Certainty.COUNTED if session.setup.settings.is_main_now else Certainty.KNOWN
-            session.gradients.ballot = Vote(certainty=certainty, seeds=total if total < _MAX_BALLOT else _MAX_BALLOT)
+            source = ValueSource.MAIN if session.setup.settings.is_main_now else ValueSource.OTHER
+            session.gradients.ballot = SchedulerBallot(source, total if total < _MAX_BALLOT else _MAX_BALLOT)
         if self._open and assignment.mode in ("local", "pushed"):  # These steps have no votes.
             self._report_uncompared()
 
     def end_window(self, step: Step) -> None:
         own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
-        if own.certainty and tallied.certainty:
-            self._has_compared |= own.certainty != tallied.certainty  # Otherwise the result may be this worker's own ballot.
+        if own.source and tallied.source:
+            self._has_compared |= own.source != tallied.source  # Otherwise the result may be this worker's own ballot.
             names = " and ".join(sorted({name for name, _ in self._open}))
-            if names not in self._named and not math.isclose(own.seeds, tallied.seeds, rel_tol=_TOLERANCE):
+            if names not in self._named and not math.isclose(own.value, tallied.value, rel_tol=_TOLERANCE):
                 self._named.add(names)
-                text = f"the workers have given {names} different values ({own.seeds:.4g} and {tallied.seeds:.4g})"
+                text = f"the workers have given {names} different values ({own.value:.4g} and {tallied.value:.4g})"
                 report_unchecked(self._session.backend, "scheduler_value", f"{text}. {_fix()}")
         if step.counts:
             self._open = []
