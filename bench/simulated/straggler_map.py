@@ -3,14 +3,13 @@
 
     bench/simulated/straggler_map.py --picture docs/pictures/stragglers.svg
 
-It prints each speed as a share of the speed without stalls, and the code that the default run recommends.
+It prints each speed as a share of the speed without stalls.
 """
 
 import argparse
 import itertools
 import json
 import pathlib
-import re
 import subprocess
 import sys
 import tempfile
@@ -69,17 +68,16 @@ def steps(run):
 
 
 def measure(args, round_trip, workers):
-    """Returns the speeds and the advice for each frequency and length of stalls."""
+    """Returns the speeds for each frequency and length of stalls."""
     ways = [way for way in WAYS if way != "grouped:s=2" or workers % 3 == 0]
     cells = {}
     for every, length in itertools.product(EVERY, LENGTHS):
         stalls = {"every": every, "length": length}
         starts, runs = (simulate(args, round_trip, workers, stalls, ways, seconds) for seconds in (WARM_UP, WARM_UP + args.seconds))
         speeds = {way: (steps(runs[way]) - steps(starts[way])) * (PART + round_trip) / args.seconds for way in ways}
-        advice = "".join(re.findall(r"--code (\S+)", runs["take over"]["advice"] or ""))
-        cells[every, length] = speeds, advice
+        cells[every, length] = speeds
         shares = "  ".join(f"{way} {speed:4.0%}" for way, speed in speeds.items())
-        print(f"{1000 * round_trip:3.0f} ms, {workers:2} workers, {length:3} s every {every:2} s:  {shares}  {advice}", flush=True)
+        print(f"{1000 * round_trip:3.0f} ms, {workers:2} workers, {length:3} s every {every:2} s:  {shares}", flush=True)
     return cells
 
 
@@ -90,13 +88,13 @@ def draw(panels, path):
     figure, grid = pyplot.subplots(len(ROUND_TRIPS), len(WORKERS), figsize=(11, 6), sharex=True, sharey=True, layout="constrained")
     winners = set()
     for axes, ((round_trip, workers), cells) in zip(grid.flat, panels.items()):
-        for (every, length), (speeds, advice) in cells.items():
+        for (every, length), speeds in cells.items():
             x, y = LENGTHS.index(length), EVERY.index(every)
             winner = next(way for way, speed in speeds.items() if TIE * speed >= max(speeds.values()))
             winners.add(winner)
             axes.add_patch(patches.Rectangle((x - 0.5, y - 0.5), 1, 1, facecolor=COLOURS[winner], edgecolor="white", linewidth=2))
             wait, take_over, *codes = (round(100 * speed) for speed in speeds.values())
-            axes.text(x, y, f"{wait}/{take_over}/{max(codes)}" + ("\n★" if advice else ""), ha="center", va="center", size=9)
+            axes.text(x, y, f"{wait}/{take_over}/{max(codes)}", ha="center", va="center", size=9)
         axes.set_title(f"{workers} workers, round trip of {1000 * round_trip:.0f} ms", size=11)
         axes.set(xlim=(-0.5, len(LENGTHS) - 0.5), ylim=(len(EVERY) - 0.5, -0.5), frame_on=False)
         axes.set_xticks(range(len(LENGTHS)), [f"{length} s" for length in LENGTHS])
@@ -106,7 +104,7 @@ def draw(panels, path):
     figure.supylabel("a worker's work between two stalls")
     figure.legend(
         handles=[patches.Patch(color=COLOURS[way], label=f"best: {way}") for way in WAYS if way in winners],
-        title="Speed of waiting / taking over / a code, in % of a run without stalls.  ★: the run recommends a code",
+        title="Speed of waiting / taking over / a code, in % of a run without stalls",
         loc="outside upper center",
         ncols=len(WAYS),
         frameon=False,

@@ -258,7 +258,7 @@ struct LockstepStats {
   std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
   std::vector<Difference> differences = {};
   std::vector<Difference> unchecked = {};  // Possible differences that no check has decided.
-  std::string advice = {};  // A gradient code that would suit the stalls or the links.
+  std::string advice = {};  // Set if a low-rank code would suit the model and the links.
   RunTimes times = {};
   protocol::PartRule rule = {};
   AuditStats audits = {};

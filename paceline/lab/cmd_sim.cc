@@ -242,8 +242,6 @@ int cmd_sim(const SimArgs& args, const Laboratory& laboratory) {
   for (const PolicyOutcome& policy : comparison->policies) {
     const std::string& reason = policy.outcomes.front().local_steps_reason;
     if (!reason.empty()) print(cat("\n", policy.policy, ": ", reason, "\n"));
-    const std::string& advice = policy.outcomes.front().advice;
-    if (!advice.empty()) print(cat(policy.policy, ": ", advice, "\n"));
   }
   for (const FailedPolicy& each : comparison->failed) {
     print(cat("\nno metrics of ", each.policy, ": ", to_string(each.error), "\n"));

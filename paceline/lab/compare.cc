@@ -310,7 +310,6 @@ class Job {
                     .events = result.events,
                     .local_steps = stats.local_steps,
                     .local_steps_reason = stats.split ? stats.split->reason : "",
-                    .advice = stats.split ? stats.split->advice : "",
                     .param_sha256 = stats.model.sha256,
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;

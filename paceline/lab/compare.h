@@ -60,7 +60,6 @@ struct Outcome {
   std::optional<double> validation_accuracy;  // Of the same weights.
   std::uint64_t local_steps = 1;              // Mean steps of a worker between two merges.
   std::string local_steps_reason;             // What split has chosen, and why.
-  std::string advice;                         // The gradient code that split recommends.
   std::string param_sha256;                   // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
   std::string decisions_sha256;  // Only for the first seed.

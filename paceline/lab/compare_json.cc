@@ -115,7 +115,6 @@ Json to_json(const PolicyOutcome& policy) {
   json["local_steps"] = mean_of(policy, &Outcome::local_steps);
   const Outcome& first = policy.outcomes.front();
   json["local_steps_reason"] = or_null(first.local_steps_reason);
-  json["advice"] = or_null(first.advice);
   json["steps"] = by_worker(policy, &Outcome::steps);
   json["wait_share"] = by_worker(policy, &Outcome::wait_share);
   const auto tell = [&](const char* group, const char* name, const Metric& metric) {

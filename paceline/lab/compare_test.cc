@@ -284,7 +284,7 @@ TEST(Split, TakesOverFromWorkersThatStall) {
 }
 
 // The cases are cells of the map in bench/simulated/straggler_map.py.
-TEST(Split, RecommendsACodeOnlyWhereItWins) {
+TEST(Split, ACodeWinsOnlyWithFrequentStallsAndALongRoundTrip) {
   struct Case {
     double round_trip, every, length;
     bool wins;
@@ -305,8 +305,6 @@ TEST(Split, RecommendsACodeOnlyWhereItWins) {
     const auto policies = compared(experiment).policies;
     const Outcome& uncoded = policies.at(0).outcomes[0];
     EXPECT_EQ(policies.at(1).outcomes[0].seconds < uncoded.seconds, each.wins);
-    EXPECT_EQ(uncoded.advice.find("--code grouped") != std::string::npos, each.wins)
-        << uncoded.advice;
   }
 }
 

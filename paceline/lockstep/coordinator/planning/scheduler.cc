@@ -121,11 +121,6 @@ void Scheduler::learn(const ClosedRound& closed) {
     if (merges(closed.mode)) blame_links(plan_);
     review_busy_links(workers);
   }
-  if (!rules_of(job_.activity()).is_typical || closed.is_audit) return;
-  // Advise a code only if the script could use one. A code allows one exchange in a step, and runs
-  // the loop's body more often than the script alone does.
-  if (closed.gradient_exchanges == 1 && !run_.findings.must_wait() && run_.options.code.empty())
-    advisor_.observe(workers, closed.parts, closed.exchange_seconds.value_or(0));
 }
 
 void Scheduler::renew_trials() {

@@ -7,7 +7,6 @@
 
 #include "paceline/lockstep/coordinator/barrier/decide.h"
 #include "paceline/lockstep/coordinator/planning/accounting.h"
-#include "paceline/lockstep/coordinator/planning/code_advisor.h"
 #include "paceline/lockstep/coordinator/planning/dry_runs.h"
 #include "paceline/lockstep/coordinator/planning/low_rank.h"
 #include "paceline/lockstep/coordinator/planning/merge_advisor.h"
@@ -119,7 +118,6 @@ class Scheduler {
   Audits audits_{run_, job_};
   DryRuns dry_runs_{run_, job_};
   Accounting accounting_{run_, job_, replication_, audits_};
-  CodeAdvisor advisor_{run_, job_};
   MergeAdvisor merge_advisor_{run_, job_};
   LowRank low_rank_{run_, job_};
   Speedometer speedometer_{run_.progress, run_.metrics};
