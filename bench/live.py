@@ -22,6 +22,7 @@ PACELINE = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin"))
 ENVIRONMENT = os.environ | {"PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"}
 DEADLINE = 1800  # Limit of every wait, in seconds.
 NO_TAKEOVER = ["--set", "sync.take_over=false"]  # For scripts that count or time the iterations of their loop.
+FORCE_SHARING = ["--set", "sync.force_sharing=true"]  # All workers share exact steps, even if one alone is faster.
 # A chart's colours are those of the text, the grid, the run alone and the run with Paceline.
 THEMES = {"light": ("#1f2328", "#e4e7eb", "#818b98", "#0969da"), "dark": ("#e6edf3", "#2a313c", "#9198a1", "#4493f8")}
 
@@ -167,6 +168,7 @@ def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict
         for first, run in zip(firsts, runs):
             start(first, run, run.machines[0], "run", *["--open"] * (len(run.machines) > 1))
             for number, machine in enumerate(run.machines[1:]):
+
                 def key() -> list[str]:
                     return re.findall(r"paceline join (\S+) ", (first / "log").read_text())
 
@@ -196,4 +198,4 @@ def publish(page: str, name: str, text: str) -> None:
     before, marker, rest = path.read_text().partition(f"<!-- {name} -->\n")
     if not marker:
         sys.exit(f"{page} lacks the line <!-- {name} -->.")
-    path.write_text(f"{before}{marker}{text}\n{rest[rest.index('<!-- end -->'):]}")
+    path.write_text(f"{before}{marker}{text}\n{rest[rest.index('<!-- end -->') :]}")

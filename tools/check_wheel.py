@@ -40,7 +40,7 @@ result = {"samples": samples, "weights": model.weight[0].tolist(), "versions": v
 pathlib.Path(f"{sys.argv[1]}-{paceline.rank()}.json").write_text(json.dumps(result))
 """
 # One worker would train so small a model fastest. These options make the run divide its batches, even on a busy machine.
-DIVIDE_BATCHES = ["--split-batches", "on", "--local-steps", "1", "--step-floor-ms", "60", "--set", "sync.take_over=false"]
+DIVIDE_BATCHES = ["--split-batches", "on", "--set", "sync.force_sharing=true", "--step-floor-ms", "60", "--set", "sync.take_over=false"]
 
 
 def run(*command, **options):

@@ -90,7 +90,7 @@ def against_ssp(cluster: Cluster, policy: str, recipe: Recipe) -> Contest:
 
 
 def rivals(cluster: Cluster) -> list[Setup]:
-    split = Setup(cluster, "split:local_steps=1")
+    split = Setup(cluster, "split:force_sharing=true")
     return [Setup(cluster, "asp"), Setup(cluster, RINGMASTER), Setup(cluster, "backup:1"), split]
 
 

@@ -23,8 +23,8 @@ WORKERS = [4, 12, 24]
 EVERY = [1, 4, 16]  # Mean seconds of one worker's work between two stalls.
 LENGTHS = [0.1, 0.4, 2]  # seconds
 WAYS = {
-    "wait": "split:local_steps=1,take_over=false",
-    "take over": "split:local_steps=1",
+    "wait": "split:force_sharing=true,take_over=false",
+    "take over": "split:force_sharing=true",
     "grouped:s=1": "split:code=grouped:s=1",
     "grouped:s=2": "split:code=grouped:s=2",
 }

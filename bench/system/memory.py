@@ -8,7 +8,7 @@ It needs root. BUILD_BIN may name another build than build/release/bin.
 
     bench/system/memory.py --hosts 4 --millions 25
     bench/system/memory.py --hosts 2 --millions 150 --steps 40
-    bench/system/memory.py --hosts 1 --workers 2 --local-steps 1 -- --sync bsp
+    bench/system/memory.py --hosts 1 --workers 2 -- --sync bsp
 
 A host's memory is the sum over its processes, sampled 20 times a second: the anonymous and the shared memory as PSS, and all
 mapped pages of files. The hosts of this test share their libraries, so each host counts those in full, once for each program.
@@ -143,7 +143,7 @@ def train_together(args, folder):
     script = [folder / "train.py", args.millions, args.steps, progress]
     early = args.hosts - (args.hosts > 2)
     workers = ["-np", args.workers, "--step-floor-ms", ",".join([str(args.step_floor_ms)] * args.workers)]
-    options = [*workers, "--local-steps", args.local_steps, "--set", f"run.checkpoint_every_samples={args.steps // 4}"]
+    options = [*workers, "--set", f"run.checkpoint_every_samples={args.steps // 4}"]
     options += ["--open", "--set", f"cluster.min_machines={early}"] if args.hosts > 1 else []
     with Hosts(args.hosts) as hosts:
         trial = Trial(hosts, folder)
@@ -169,10 +169,9 @@ def main():
     parser.add_argument("--workers", type=int, default=1, help="on each host")
     parser.add_argument("--millions", type=int, default=25, help="of parameters")
     parser.add_argument("--steps", type=int, default=240)
-    parser.add_argument("--local-steps", type=int, default=4)
     parser.add_argument("--step-floor-ms", type=int, default=4000, help="least time for a whole batch")
     parser.add_argument("--keep", type=pathlib.Path, help="keep the runs in this new folder")
-    parser.add_argument("options", nargs="*", help="for `paceline run`, after --")
+    parser.add_argument("options", nargs="*", default=["--merge"], help="for `paceline run`, after -- (default: --merge)")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(dir="/var/tmp") as temporary:  # /tmp may be memory.
         folder = (args.keep or pathlib.Path(temporary)).resolve()

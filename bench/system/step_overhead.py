@@ -104,7 +104,7 @@ def main():
         return train(args)
     print("parameters  buffers  exchange    script ms  Paceline ms")
     for model, exchange in itertools.product(args.models, args.exchanges):
-        options = ["--local-steps", 1, "--exchange", exchange, *live.NO_TAKEOVER]
+        options = [*live.FORCE_SHARING, "--exchange", exchange, *live.NO_TAKEOVER]
         script = [pathlib.Path(__file__).resolve(), *sys.argv[1:], "--worker", model]
         (result,) = live.train([live.Run(script, [live.Machine(options=options, workers=2)])])
         if exchange == "collective" and result["summary"]["collective_exchanges"] < args.steps * 0.75:

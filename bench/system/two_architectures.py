@@ -26,8 +26,8 @@ import numpy
 _FOLDER = live.ROOT / "build/two-architectures"
 _PYTHON = _FOLDER / "aarch64"
 _RUNS = {
-    "exact": ["--split-batches", "on", "--local-steps", 1, *live.NO_TAKEOVER],
-    "local": ["--split-batches", "on", "--local-steps", 4, "--merge"],
+    "exact": ["--split-batches", "on", *live.FORCE_SHARING, *live.NO_TAKEOVER],
+    "local": ["--split-batches", "on", "--merge"],
 }
 # The kernel starts each aarch64 program under QEMU, but only in this user namespace.
 _REGISTER = "cd /proc/sys/fs && mount -t binfmt_misc none binfmt_misc && cat /usr/lib/binfmt.d/qemu-aarch64.conf >binfmt_misc/register"

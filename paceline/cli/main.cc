@@ -141,7 +141,6 @@ std::vector<Option> run_options(launch::RunArgs& args) {
       {{"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
         &args.sync},
        {"--code CODE", "Uses a gradient code from `paceline list codes`", &args.code},
-       {"--local-steps H", "Steps between two merges; 1: exact steps (auto)", &args.local_steps},
        {"--split-batches auto|on|off",
         "The workers divide each batch; off: each batch stays whole (auto)", &args.split_batches},
        shared.step_floor});

@@ -265,10 +265,9 @@ Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
   const bool splits_alike = own.must_split == first.must_split &&
                             (own.least == own.units) == (first.least == first.units);
-  if (!splits_alike || own.local_steps != first.local_steps) {
-    return differs(
-        "its script asks for other split batches or local steps than the run's first one",
-        std::string(kSameScript));
+  if (!splits_alike) {
+    return differs("its script asks for other split batches than the run's first one",
+                   std::string(kSameScript));
   }
   return check(own, first);
 }

@@ -21,15 +21,14 @@ struct Copies {
 Copies lockstep_copies(const HostLoad& load) {
   const double workers = load.workers;
   if (load.all_workers == 1) return {0, 4};
-  const double least =
-      load.local_steps == 1 || (load.local_steps > 1 && load.own.weights > 0) ? 4 : 0;
-  const double peak = load.local_steps == 1 ? 12 : 16;
+  const double least = load.forces_sharing || (load.merges && load.own.weights > 0) ? 4 : 0;
+  const double peak = load.merges ? 16 : 12;
   constexpr double kAllocator = 4;  // A script's heap may keep a freed gradient beside the new one.
   // An aggregator holds a window of buckets. With two hosts the coordinator averages, and may hold
   // the other host's vectors whole.
   const double averaging = load.hosts == 2 ? 4 * (load.all_workers - workers) : 2 * workers;
   // The leader's journal keeps six exact means for a late worker. Any host may come to lead.
-  const double journal = load.local_steps <= 1 ? 6 * 4 : 0;
+  const double journal = load.merges ? 0 : 6 * 4;
   return {workers * least, workers * (peak + kAllocator) + averaging + journal};
 }
 
@@ -50,8 +49,6 @@ Copies policy_copies(const HostLoad& load) {
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
   if (!load.is_lockstep) ways += "add machines, which share the servers' work, ";
-  if (load.is_lockstep && load.all_workers > 1 && load.local_steps == 0)
-    ways += "pass --local-steps 1, ";
   return ways + "freeze the parameters that need no training, or use a machine with more memory";
 }
 
@@ -64,7 +61,7 @@ MemoryNeed memory_need(const HostLoad& load) {
   };
   const std::uint64_t weights = load.workers * load.own.weights;
   // If the run chooses, one worker may train alone, possibly on another host.
-  const bool may_sit_out = load.is_lockstep && load.local_steps == 0;
+  const bool may_sit_out = load.is_lockstep && !load.merges && !load.forces_sharing;
   const std::uint32_t training = !may_sit_out ? load.workers : load.hosts == 1 ? 1 : 0;
   return {weights + training * load.own.training + bytes(copies.least),
           weights + load.workers * load.own.training + bytes(copies.peak) + kProcessBytes};

@@ -18,7 +18,8 @@ struct OwnMemory {
 struct HostLoad {
   bool is_lockstep = true;
   std::uint64_t parameters = 0;   // Number of floats that travel.
-  std::uint64_t local_steps = 0;  // Lockstep only. With 0 the run chooses.
+  bool merges = false;            // Lockstep only, as in lockstep::UserChoices.
+  bool forces_sharing = false;    // Likewise.
   std::uint32_t workers = 1;      // On this host.
   std::uint32_t all_workers = 1;  // In the whole run.
   std::uint32_t hosts = 1;

@@ -10,16 +10,21 @@ namespace {
 constexpr std::uint64_t kBillion = 1'000'000'000;
 
 // Two workers train a billion parameters with AdamW on the CPU.
-HostLoad adamw(std::uint64_t local_steps) {
+HostLoad adamw() {
   return {.parameters = kBillion,
-          .local_steps = local_steps,
           .workers = 2,
           .all_workers = 2,
           .own = {.weights = 4 * kBillion, .training = 12 * kBillion}};
 }
 
+HostLoad merging() {
+  HostLoad load = adamw();
+  load.merges = true;
+  return load;
+}
+
 TEST(MemoryNeed, ARunThatCannotFitIsRefusedWithTheNumbersAndAWayOut) {
-  const auto verdict = judge_memory(adamw(8), {.free = 30 * kBillion, .total = 39 * kBillion});
+  const auto verdict = judge_memory(merging(), {.free = 30 * kBillion, .total = 39 * kBillion});
   ASSERT_FALSE(verdict);
   const std::string text = to_string(verdict.error());
   for (const std::string& part :
@@ -30,18 +35,17 @@ TEST(MemoryNeed, ARunThatCannotFitIsRefusedWithTheNumbersAndAWayOut) {
 
 TEST(MemoryNeed, ARunThatMightFitGetsAWarningAtMost) {
   const MemoryRoom tight{.free = 30 * kBillion, .total = 40 * kBillion};
-  EXPECT_NE(judge_memory(adamw(0), tight).value(), "") << "one worker can train alone";
-  EXPECT_NE(judge_memory(adamw(8), {.free = kBillion, .total = 99 * kBillion}).value(), "");
-  EXPECT_EQ(judge_memory(adamw(8), {.free = 70 * kBillion, .total = 99 * kBillion}).value(), "");
-  EXPECT_EQ(judge_memory(adamw(8), {}).value(), "") << "nothing is known";
+  EXPECT_NE(judge_memory(adamw(), tight).value(), "") << "one worker can train alone";
+  EXPECT_NE(judge_memory(merging(), {.free = kBillion, .total = 99 * kBillion}).value(), "");
+  EXPECT_EQ(judge_memory(merging(), {.free = 70 * kBillion, .total = 99 * kBillion}).value(), "");
+  EXPECT_EQ(judge_memory(merging(), {}).value(), "") << "nothing is known";
 }
 
 // bench/system/memory.py trains this model.
 TEST(MemoryNeed, CoversTheMeasuredPeaksAndStaysBelow28BytesAParameter) {
   constexpr std::uint64_t kSize = 25'000'000;
   for (const std::uint32_t hosts : {2U, 4U}) {
-    const HostLoad load{
-        .parameters = kSize, .local_steps = 4, .all_workers = hosts, .hosts = hosts};
+    const HostLoad load{.parameters = kSize, .merges = true, .all_workers = hosts, .hosts = hosts};
     EXPECT_GE(memory_need(load).peak, 25 * kSize);
     EXPECT_LE(memory_need(load).peak, 28 * kSize);
   }
@@ -49,8 +53,9 @@ TEST(MemoryNeed, CoversTheMeasuredPeaksAndStaysBelow28BytesAParameter) {
 
 TEST(MemoryNeed, WarnsIfOnlyTheJournalOfExactStepsDoesNotFit) {
   const MemoryRoom room{.free = 70 * kBillion, .total = 70 * kBillion};
-  EXPECT_NE(judge_memory(adamw(1), room).value(), "");
-  EXPECT_EQ(memory_need(adamw(0)).peak - memory_need(adamw(8)).peak, 24 * kBillion);
+  EXPECT_NE(judge_memory(adamw(), room).value(), "");
+  EXPECT_EQ(memory_need(adamw()).peak - memory_need(merging()).peak, (24 - 2 * 4) * kBillion)
+      << "exact steps have a journal, but no base on either worker";
 }
 
 TEST(MemoryNeed, MoreHostsShareTheServers) {

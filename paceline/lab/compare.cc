@@ -377,9 +377,8 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
   if (is_split(candidate.policy)) {
     return parse_split(candidate.policy, workers).map(&SplitOptions::spec);
   }
-  if (const std::size_t at = candidate.policy.find("local_steps="); at != std::string::npos) {
-    return fail(Code::InvalidArgument,
-                cat("'", candidate.policy, "': a policy makes no local steps"),
+  if (const std::size_t at = candidate.policy.find("merge="); at != std::string::npos) {
+    return fail(Code::InvalidArgument, cat("'", candidate.policy, "': a policy makes no merges"),
                 cat("write ", kSplit, ":", candidate.policy.substr(at)));
   }
   const auto policy = sync::make_policy(with_colon(candidate.policy));

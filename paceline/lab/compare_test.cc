@@ -292,7 +292,7 @@ TEST(Split, ACodeWinsOnlyWithFrequentStallsAndALongRoundTrip) {
   for (const Case& each :
        {Case{0.1, 1, 0.4, true}, Case{0.001, 1, 0.1, false}, Case{0.001, 16, 2, false}}) {
     SCOPED_TRACE(each.length);
-    Experiment experiment = plain({"split:local_steps=1", "split:code=grouped:s=1"});
+    Experiment experiment = plain({"split:force_sharing=true", "split:code=grouped:s=1"});
     experiment.steps = 40;
     experiment.cluster = equal_cluster(12);
     experiment.cluster.parameters = 100;
@@ -399,13 +399,14 @@ TEST(Winner, IsTheFirstAtTheTargetAndElseTheFastest) {
 }
 
 TEST(Spelling, SplitHasTheOptionsOfARun) {
-  EXPECT_THAT(*split_candidates("split,bsp,split,local_steps=8"),
-              ElementsAre("split", "bsp", "split:local_steps=8"));
-  EXPECT_EQ(spelling_of({.policy = "split,local_steps=8"}, 4), "split:local_steps=8");
+  EXPECT_THAT(*split_candidates("split,bsp,split,merge=true,merge_steps=8"),
+              ElementsAre("split", "bsp", "split:merge=true,merge_steps=8"));
+  EXPECT_EQ(spelling_of({.policy = "split,merge=true,merge_steps=8"}, 4),
+            "split:merge=true,merge_steps=8");
   const auto coded = split_candidates("split:code=grouped:s=1,d=3,take_over=false,frc:s=1");
   EXPECT_EQ(spelling_of({.policy = coded->at(0)}, 4), "split:take_over=false,code=grouped:s=1,d=3");
   for (const char* wrong : {"split:3", "split:take_over", "split:code=", "split:code=bsp",
-                            "split:local_steps=2,code=frc:s=1"}) {
+                            "split:merge_steps=2", "split:merge=true,code=frc:s=1"}) {
     EXPECT_FALSE(spelling_of({.policy = wrong}, 4)) << wrong;
   }
 }

@@ -140,8 +140,10 @@ Status check_set(const SimArgs& args) {
       return refuse(cat("give --compare ", set->value));
     }
     if (set->key == "sync.split_batches") return refuse(cat("give --compare ", kSplit));
-    if (set->key == "sync.take_over") {
-      return refuse(cat("give --compare ", kSplit, ":take_over=", set->value));
+    if (set->key == "sync.take_over" || set->key == "sync.merge" ||
+        set->key == "sync.force_sharing") {
+      const std::string name = set->key.substr(set->key.find('.') + 1);
+      return refuse(cat("give --compare ", kSplit, ":", name, "=", set->value));
     }
     if (set->key == "run.dir") return refuse("leave it out: nothing is kept of the runs");
     if (!set->key.starts_with("cluster.")) continue;

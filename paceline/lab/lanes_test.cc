@@ -78,17 +78,19 @@ TEST(LockstepLanes, WhoWaitsForASlowWorkerDoesNotSend) {
 }
 
 TEST(LockstepLanes, ASlowNetworkShowsAsSending) {
-  for (const std::uint64_t local_steps : {1U, 2U}) {
+  for (const bool merges : {false, true}) {
     Watch watch;
     sim::lockstep::Setup setup = script_on({1, 1});
     setup.run.must_split = true;
-    setup.run.local_steps = local_steps;
+    setup.run.merges = merges;
+    setup.run.merge_steps = 2;
+    setup.run.forces_sharing = !merges;
     setup.run.compression = Compression::Float32;
     setup.program.padding = 10'000;
     setup.cluster.network.bytes_per_second = 30'000;
     const double seconds = watch_script(setup, watch).seconds;
-    EXPECT_GT(watch.seconds(0, Sending), 0.3 * seconds) << local_steps;
-    EXPECT_LT(watch.seconds(0, Waiting), 0.2 * seconds) << local_steps;
+    EXPECT_GT(watch.seconds(0, Sending), 0.3 * seconds) << merges;
+    EXPECT_LT(watch.seconds(0, Waiting), 0.2 * seconds) << merges;
   }
 }
 

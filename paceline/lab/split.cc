@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <atomic>
 #include <cmath>
+#include <map>
 
 #include "paceline/algo/optim/shard_optimizer.h"
 #include "paceline/algo/sync/limits.h"
@@ -211,7 +212,9 @@ class SourceLearner final : public sim::lockstep::Learner {
 
 std::string SplitOptions::spec() const {
   std::vector<std::string> options;
-  if (local_steps > 0) options.push_back(cat("local_steps=", local_steps));
+  if (merges) options.emplace_back("merge=true");
+  if (merge_steps) options.push_back(cat("merge_steps=", *merge_steps));
+  if (forces_sharing) options.emplace_back("force_sharing=true");
   if (!takes_over) options.emplace_back("take_over=false");
   if (!code.empty()) options.push_back(cat("code=", code));
   return cat(kSplit, options.empty() ? "" : ":", join(options, ","));
@@ -221,6 +224,9 @@ Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers) {
   SplitOptions options;
   const std::size_t name = text.find_first_of(":,");
   if (name == text.npos) return options;
+  const std::map<std::string_view, bool*> switches{{"merge", &options.merges},
+                                                   {"force_sharing", &options.forces_sharing},
+                                                   {"take_over", &options.takes_over}};
   for (const std::string_view option : split(text.substr(name + 1), ',')) {
     const std::string_view key = option.substr(0, option.find('='));
     const std::string_view value = option.substr(std::min(option.size(), key.size() + 1));
@@ -228,26 +234,30 @@ Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers) {
       return fail(Code::InvalidArgument, cat("'", text, "': ", option, " is not possible"),
                   std::move(fix));
     };
-    if (key == "local_steps") {
-      options.local_steps = parse_uint(value).value_or(0);
-      if (value != "auto" && (options.local_steps == 0 || options.local_steps > sync::kMaxCount))
-        return refuse(cat("give auto or a whole number from 1 to ", sync::kMaxCount));
-    } else if (key == "take_over") {
+    if (key == "merge_steps") {
+      const std::uint64_t steps = parse_uint(value).value_or(0);
+      if (steps == 0 || steps > sync::kMaxCount)
+        return refuse(cat("give a whole number from 1 to ", sync::kMaxCount));
+      options.merge_steps = steps;
+    } else if (switches.contains(key)) {
       if (value != "true" && value != "false") return refuse("give true or false");
-      options.takes_over = value == "true";
+      *switches.at(key) = value == "true";
     } else if (key == "code" && !value.empty()) {
       options.code = value;
     } else if (!options.code.empty()) {
       options.code += cat(",", option);
     } else {
-      return refuse("write split:local_steps=H, split:take_over=false or split:code=CODE");
+      return refuse(
+          "use merge=true, merge_steps=H, force_sharing=true, take_over=false or code=CODE");
     }
   }
-  if (options.code.empty()) return options;
-  if (options.local_steps > 1) {
-    return fail(Code::InvalidArgument, cat("'", text, "': a code makes no local steps"),
+  if (options.merge_steps && !options.merges)
+    return fail(Code::InvalidArgument, cat("'", text, "' makes no merges"), "add merge=true");
+  if (options.merges && (options.forces_sharing || !options.code.empty())) {
+    return fail(Code::InvalidArgument, cat("'", text, "' asks for merges and for exact steps"),
                 "leave one of them out");
   }
+  if (options.code.empty()) return options;
   return core::lockstep::check_code(options.code, workers).map([&] { return options; });
 }
 
@@ -272,7 +282,9 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptio
                                                core::ps::parts_in(source.tensors(), 0, floats));
   if (!optimizer) return fail(optimizer.error());
   sim::lockstep::Workload workload = workload_of(scenario, batches, floats);
-  workload.run.local_steps = split.local_steps;
+  workload.run.merges = split.merges;
+  workload.run.merge_steps = split.merge_steps;
+  workload.run.forces_sharing = split.forces_sharing;
   workload.run.takes_over = split.takes_over;
   workload.run.code = split.code;
   SourceLearner learner(workload, source, std::move(*optimizer), options);

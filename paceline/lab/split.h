@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 
@@ -14,14 +15,16 @@ inline constexpr std::string_view kSplit = "split";
 
 // The fields are those of core::lockstep::Options.
 struct SplitOptions {
-  std::uint64_t local_steps = 0;
+  bool merges = false;
+  std::optional<std::uint64_t> merge_steps = {};
+  bool forces_sharing = false;
   bool takes_over = true;
   std::string code = {};
 
   std::string spec() const;  // Without the defaults.
 };
 
-// Parses "split", "split,local_steps=16", "split:take_over=false" or "split:code=grouped:s=1,d=3".
+// Parses "split", "split,merge=true", "split:take_over=false" or "split:code=grouped:s=1,d=3".
 Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers);
 
 // Trains the scenario's model with the lockstep roles, as `paceline run` trains a script. Each

@@ -20,7 +20,6 @@ struct ConfigArgs {
   std::vector<std::string> set;  // "a.b=value"
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;
-  std::optional<std::string> local_steps;
   std::optional<std::string> exchange;
   bool exact = false;
   bool merge = false;

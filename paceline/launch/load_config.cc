@@ -104,10 +104,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
   if (args.split_batches)
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
-  if (args.local_steps)
-    overrides.push_back({"sync.local_steps", *args.local_steps, "--local-steps"});
   if (args.exact) overrides.push_back({"sync.exact", "true", "--exact"});
-  if (args.merge) overrides.push_back({"sync.compression", "sparse", "--merge"});
+  if (args.merge) overrides.push_back({"sync.merge", "true", "--merge"});
   if (args.exchange) overrides.push_back({"sync.exchange", *args.exchange, "--exchange"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
   Result<store::RunSpec> config = parse(overrides);

@@ -11,7 +11,7 @@ TEST(PolicyWords, DropsOnlyTheOptionsOfLockstepAndQuotesTheRest) {
   args.script = {"train", "--merge", "--resume", "a b"};
   std::vector<std::string> words;
   for (const std::string_view word :
-       split("--merge -np 2 --local-steps 4 --on box --exchange=tls --set sync.take_over=false "
+       split("--merge -np 2 --code lowrank --on box --exchange=tls --set sync.take_over=false "
              "--set run.seed=3 --set=code.scheme=lowrank --resume auto --job one --exact -m",
              ' '))
     words.emplace_back(word);

@@ -82,9 +82,7 @@ struct Enroll {
   std::uint64_t epoch_steps = 0;  // 0 if the script draws its own data.
   std::uint64_t last_step = 0;    // Step at which the script ends, or 0 if it does not say.
   std::uint64_t samples = 0;      // Samples in a window, or 0 if unknown.
-  // Overrides of the run's configuration. With 0 local steps the run chooses.
-  std::optional<std::uint64_t> local_steps;
-  bool must_split = false;
+  bool must_split = false;        // The script asks for sliced batches.
   bool scales_loss = false;  // The script has a GradScaler, so its gradients overflow at times.
   Profile profile = {};
   bool can_accumulate = false;  // It can compute more than `capacity`, in several iterations.

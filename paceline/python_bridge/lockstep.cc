@@ -59,9 +59,6 @@ protocol::Enroll enroll_of(const json& description) {
   description.at("auditing").get_to(script.auditing);
   script.batching = description.at("batching").dump();
   script.profile = profile_of(description);
-  if (const json steps = description.value("local_steps", json()); !steps.is_null()) {
-    script.local_steps = steps.get<std::uint64_t>();
-  }
   return script;
 }
 
@@ -77,10 +74,10 @@ class SharedWorker {
 
   Status start(protocol::Enroll script, core::OwnMemory own) PACELINE_EXCLUDES(mutex_) {
     if (auto ok = process_.begin(); !ok) return ok;
-    const core::HostLoad load{
-        .parameters = core::lockstep::model_bytes_of(script) / sizeof(float),
-        .local_steps = script.local_steps.value_or(process_.config().sync.local_steps.count),
-        .own = own};
+    const core::HostLoad load{.parameters = core::lockstep::model_bytes_of(script) / sizeof(float),
+                              .merges = process_.config().sync.merge,
+                              .forces_sharing = process_.config().sync.force_sharing,
+                              .own = own};
     if (auto ok = process_.check_memory(load); !ok) return ok;
     step_floor_ = store::step_floor(process_.config(), {embedded_.local});
     process_.make_driver({.save = process_.model_cache()});

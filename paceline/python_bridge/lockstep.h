@@ -16,7 +16,7 @@ extern "C" {
 //   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}],
 //    "untrained": "", "units": 32, "least": 1, "grain": 1, "capacity": 32, "epoch_steps": 100,
-//    "last_step": 0, "samples": 32, "local_steps": null, "must_split": false,
+//    "last_step": 0, "samples": 32, "must_split": false,
 //    "phase": {"training": 0, ...}, ...}
 //
 // A further call begins the next phase (Worker::begin_phase).

@@ -252,7 +252,8 @@ Result<int> coordinate(RunProcess& process) {
                                 .machines = options.machines,
                                 .seed = options.seed,
                                 .budget = options.samples,
-                                .local_steps = config.sync.local_steps.count,
+                                .merges = config.sync.merge,
+                                .forces_sharing = config.sync.force_sharing,
                                 .must_split = config.sync.split_batches == store::SplitBatches::On,
                                 .takes_over = config.sync.take_over,
                                 .is_exact = config.sync.exact,
@@ -262,6 +263,7 @@ Result<int> coordinate(RunProcess& process) {
                                 .quorum = options.quorum,
                                 .checkpoints = options.checkpoints,
                                 .history = std::move(options.history)};
+    if (own.merges) own.compression = Compression::Sparse;
     const bool needs_encryption = config.cluster.trust == store::Trust::Owner &&
                                   config.sync.exchange == core::Transport::Auto;
     own.transport = needs_encryption ? core::Transport::Tls : config.sync.exchange;

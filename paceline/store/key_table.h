@@ -116,13 +116,14 @@ void each_key(C& config, const Visit& visit) {
             "Scripts. `on`: the workers divide each batch. `off`: each batch stays whole. "
             "`auto`: the run chooses."},
         sync.split_batches);
-  visit(Key{"sync.local_steps",
-            "Lockstep: steps between two merges. 1: exact steps. `auto`: see `--merge`.",
-            {1, 1e6}},
-        sync.local_steps);
+  visit(
+      Key{"sync.merge", "Lockstep: the workers merge compressed changes, and make no exact steps."},
+      sync.merge);
+  visit(Key{"sync.force_sharing",
+            "Lockstep, for tests: all workers share exact steps, even if that is slower."},
+        sync.force_sharing);
   visit(Key{"sync.compression",
-            "Lockstep. `float32` and `bf16` lose nothing. "
-            "`sparse` merges in as few bits as the link needs. `--merge` sets it."},
+            "Lockstep: how exact steps send 16-bit gradients, as `bf16` (if unset) or `float32`."},
         sync.compression);
   visit(Key{"sync.take_over",
             "Lockstep: other workers take the part of a late one. `false`: they wait for it."},

@@ -73,13 +73,6 @@ bool read(const toml::node& node, T& value) {
   value = static_cast<T>(*found);
   return true;
 }
-bool read(const toml::node& node, LocalSteps& value) {
-  if (node.value_exact<std::string>() == "auto") {
-    value.count = 0;
-    return true;
-  }
-  return read(node, value.count) && value.count > 0;
-}
 bool read(const toml::node& node, BackupCount& value) {
   value.is_auto = node.value_exact<std::string>() == "auto";
   return value.is_auto || read(node, value.count);
@@ -101,7 +94,6 @@ std::string print(T value) {
   return cat(value);
 }
 std::string print(Compression value) { return print(std::string(compression::to_string(value))); }
-std::string print(LocalSteps value) { return value.count == 0 ? "\"auto\"" : print(value.count); }
 std::string print(BackupCount value) { return value.is_auto ? "\"auto\"" : print(value.count); }
 // A very large whole number gets a point, because TOML's integers have 64 bits.
 std::string print(double value) {
@@ -137,9 +129,7 @@ struct Held<std::optional<T>> {
 template <typename T>
 std::string_view type_of(const T&) {
   using Type = typename Held<T>::Type;
-  if (std::same_as<Type, LocalSteps> || std::same_as<Type, BackupCount>) {
-    return "a whole number, or \"auto\"";
-  }
+  if (std::same_as<Type, BackupCount>) return "a whole number, or \"auto\"";
   if (std::same_as<Type, bool>) return "true or false";
   if (std::integral<Type>) return "a whole number";
   if (std::floating_point<Type>) return "a number";
@@ -158,8 +148,6 @@ template <typename T>
 bool hold(const Limits& limits, const T& value) {
   if constexpr (std::same_as<T, std::string>) {
     return limits.hold(static_cast<double>(value.size()));
-  } else if constexpr (std::same_as<T, LocalSteps>) {
-    return value.count == 0 || hold(limits, value.count);
   } else if constexpr (std::same_as<T, BackupCount>) {
     return hold(limits, value.count);
   } else {
@@ -190,6 +178,8 @@ std::string advice(const Limits& limits, const T& value) {
 
 template <typename T>
 Result<T> parse_one_of(const Key& key, std::string_view word, std::initializer_list<T> values) {
+  using compression::to_string;
+  using store::to_string;
   std::vector<std::string> names;
   for (const T value : values) {
     if (word == names.emplace_back(to_string(value))) return value;
@@ -205,7 +195,8 @@ Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
     return parse_one_of(key, word, {T::Auto, T::On, T::Off});
   if constexpr (std::same_as<T, core::Transport>)
     return parse_one_of(key, word, {T::Auto, T::Collective, T::Tls});
-  if constexpr (std::same_as<T, Compression>) return compression::parse_compression(word);
+  if constexpr (std::same_as<T, Compression>)
+    return parse_one_of(key, word, {T::Float32, T::BFloat16});
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
   if constexpr (std::same_as<T, optim::MomentumScale>) return optim::parse_momentum_scale(word);
   if constexpr (std::same_as<T, optim::ScheduleName>) return optim::parse_schedule_name(word);
@@ -425,54 +416,53 @@ Status check_parameter_server(const RunSpec& config) {
                                                         : "train a script with `paceline run`"),
                  key);
   };
-  if (given.local_steps.count > 1) return lacks("local steps", "sync.local_steps");
+  if (given.merge) return lacks("merges", "sync.merge");
   if (given.split_batches == SplitBatches::On && !config.is_script())
     return lacks("split batches", "sync.split_batches");
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");
-  if (given.compression == Compression::Sparse) return lacks("merges", "sync.compression");
   if (compresses(given)) return lacks("compression", "sync.compression");
   if (config.code.scheme == "none" || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
                "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
 }
 
-Status check_lockstep(const RunSpec& config) {
+Status check_merge(const RunSpec& config) {
   const RunSpec::Sync& given = config.sync;
-  const bool has_code = config.code.scheme != "none";
-  if (given.split_batches == SplitBatches::Off && has_code) {
+  const auto excludes = [&](const char* option, const char* key) {
+    return wrong(cat(option, " allows no merges"),
+                 cat("leave out ", option, ", or --merge",
+                     config.run.resume.empty() ? "" : ". A resumed run keeps its earlier options"),
+                 key);
+  };
+  if (given.exact) return excludes("--exact", "sync.exact");
+  if (given.force_sharing) return excludes("sync.force_sharing", "sync.force_sharing");
+  if (config.code.scheme != "none") return excludes("--code", "code.scheme");
+  if (given.exchange == core::Transport::Collective)
+    return excludes("--exchange collective", "sync.exchange");
+  return {};
+}
+
+Status check_coded_steps(const RunSpec::Sync& given) {
+  if (given.split_batches == SplitBatches::Off) {
     return wrong(
         "a gradient code needs split batches",
         "leave this setting out, or add --sync bsp to average the gradients of whole batches",
         "sync.split_batches");
   }
-  const bool is_sparse = given.compression == Compression::Sparse;  // Set by --merge.
-  const bool merges = is_sparse || given.local_steps.count > 1;
-  if (given.exact && merges) {
-    return wrong("--exact allows no merges",
-                 cat("leave out --exact, or ", is_sparse ? "--merge" : "--local-steps",
-                     config.run.resume.empty() ? "" : ". A resumed run keeps its earlier options"),
-                 "sync.exact");
-  }
-  if (given.exchange == core::Transport::Collective && (merges || has_code)) {
-    return wrong(cat("a collective carries no ", merges ? "merges" : "gradient code"),
-                 "leave out --exchange", "sync.exchange");
-  }
-  if (is_sparse && (has_code || given.local_steps.count == 1)) {
-    return wrong(cat("--merge asks for merges, and ", has_code ? "--code" : "--local-steps 1",
-                     " asks for exact steps"),
-                 "leave out one of them", "sync.compression");
-  }
-  if (has_code && compresses(given)) {
+  if (given.exchange == core::Transport::Collective)
+    return wrong("a collective carries no gradient code", "leave out --exchange", "sync.exchange");
+  if (compresses(given)) {
     return wrong("a gradient code sends float32", "set sync.compression = \"float32\"",
                  "sync.compression");
   }
-  if (has_code && given.local_steps.count > 1) {
-    return wrong("a gradient code does not go with local steps",
-                 "leave out --local-steps or --code", "code.scheme");
-  }
   return {};
+}
+
+Status check_lockstep(const RunSpec& config) {
+  if (config.sync.merge) return check_merge(config);
+  return config.code.scheme == "none" ? Status{} : check_coded_steps(config.sync);
 }
 
 Status check_cluster(const RunSpec& config) {

@@ -47,12 +47,6 @@ enum class SplitBatches : std::uint8_t { Auto, On, Off };
 std::string_view to_string(SplitBatches split_batches);
 std::string_view to_string(core::Transport transport);
 
-// Mean number of a worker's local steps between two merges.
-struct LocalSteps {
-  std::uint64_t count = 0;  // 0 means "auto".
-  bool operator==(const LocalSteps&) const = default;
-};
-
 // Number of backups of each server.
 struct BackupCount {
   std::uint32_t count = 0;
@@ -108,7 +102,8 @@ struct RunSpec {
   struct Sync {
     std::string policy = "elastic_bsp:15";  // Empty for a script in lockstep.
     SplitBatches split_batches = SplitBatches::Auto;
-    LocalSteps local_steps;
+    bool merge = false;
+    bool force_sharing = false;
     std::optional<Compression> compression;
     bool take_over = true;
     bool exact = false;

@@ -218,15 +218,15 @@ TEST(RunSpecTest, OnlyAPolicyGivesAScriptTheParameterServer) {
   EXPECT_EQ(engine({code}), "lockstep");
   EXPECT_EQ(engine({set("sync.policy=elastic_bsp:15")}), "servers");
   EXPECT_EQ(engine({code, bsp}), "servers");
-  for (const char* each :
-       {"sync.local_steps=8", "sync.compression=sparse", "sync.take_over=false"}) {
+  for (const char* each : {"sync.merge=true", "sync.compression=bf16", "sync.take_over=false"}) {
     EXPECT_EQ(engine({set(each)}), "lockstep");
     EXPECT_THAT(engine({set(each), bsp}), HasSubstr("leave out --sync"));
   }
   EXPECT_THAT(engine({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
-  EXPECT_THAT(engine({code, set("sync.local_steps=2")}), HasSubstr("local steps"));
+  EXPECT_THAT(engine({code, set("sync.merge=true")}), HasSubstr("--code allows no merges"));
+  EXPECT_THAT(engine({set("sync.compression=sparse")}), HasSubstr("use float32 or bf16"));
   EXPECT_THAT(engine({code, whole}), HasSubstr("needs split batches"));
-  EXPECT_EQ(engine({set("sync.local_steps=1"), set("sync.exact=true"), whole}), "lockstep");
+  EXPECT_EQ(engine({set("sync.force_sharing=true"), set("sync.exact=true"), whole}), "lockstep");
 }
 
 TEST(RunSpecTest, ErrorsOfOptionsNameTheOption) {

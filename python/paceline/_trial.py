@@ -89,7 +89,7 @@ def train(name: str, way: str, card: str = "0") -> None:
     if way == "Paceline" and name == DEFAULTS.name:
         paceline.prepare(model, optimizer, loader)
     elif way == "Paceline":
-        paceline.prepare(model, optimizer, loader, scaler, local_steps=1, split_batches=True, depends_on_iteration_count=False)
+        paceline.prepare(model, optimizer, loader, scaler, split_batches=True, depends_on_iteration_count=False)
     is_second = paceline.rank() > 0 if way == "Paceline" else (way, card) == ("DDP", "1")
     small_card = _SmallCard(place, is_second) if (name, way) == (OUT_OF_MEMORY.name, "Paceline") else None
     times = [time.perf_counter()]
@@ -239,7 +239,7 @@ def _ways(case: Case, program: str, with_ddp: bool) -> dict[str, list[list[str]]
         options = [] if count > 1 else ["-np", "2"]
     else:
         ways = {"one worker": [[sys.executable, *script, "alone"]]}
-        options = ["-np", "2", "--page", "off", "--exchange", case.exchange]
+        options = ["-np", "2", "--page", "off", "--exchange", case.exchange, "--set", "sync.force_sharing=true"]
     if with_ddp and case != OUT_OF_MEMORY:
         ways["DDP"] = [[sys.executable, *script, "DDP", rank] for rank in "01"]
     return ways | {"Paceline": [[program, "run", *options, *script, "Paceline"]]}

@@ -86,7 +86,6 @@ _script = _Script()
 
 def prepare(
     *objects: Any,
-    local_steps: int | Literal["auto"] | None = None,
     split_batches: bool | None = None,
     gradient_accumulation_steps: int | None = None,
     loss_reduction: Literal["mean", "sum"] = "mean",
@@ -105,9 +104,6 @@ def prepare(
         in the order of their steps. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
 
         Pass a `transformers.Trainer` as the only object. The notes say what happens then.
-    local_steps
-        The optimizer steps between two merges. With 1, every step is exact. With `"auto"`, the run merges only under `--merge`.
-        The default is that of `paceline run`.
     split_batches
         True: the workers divide each batch. False: each batch stays whole, so lockstep needs gradient accumulation to share a step.
         The default is that of `paceline run`.
@@ -163,8 +159,6 @@ def prepare(
     >>> model, optimizer, loader = prepare(model, optimizer, loader)
     """
     accumulation = 1 if gradient_accumulation_steps is None else gradient_accumulation_steps
-    if local_steps not in (None, "auto") and not (isinstance(local_steps, int) and local_steps > 0):
-        raise InvalidArgument(f"local_steps is {local_steps!r}", 'give a whole number from 1 on, or "auto"')
     if not isinstance(accumulation, int) or accumulation < 1:
         raise InvalidArgument(f"gradient_accumulation_steps is {accumulation!r}", "give a whole number from 1 on")
     if loss_reduction not in ("mean", "sum"):
@@ -176,8 +170,7 @@ def prepare(
         raise InvalidArgument("a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out")
     if in_run():
         session = current()
-        local_steps = 0 if local_steps == "auto" else local_steps
-        options = {"local_steps": local_steps, "split_batches": split_batches, "after_refresh": after_refresh}
+        options = {"split_batches": split_batches, "after_refresh": after_refresh}
         if is_trainer:
             versions.require("transformers")
             versions.require("accelerate")

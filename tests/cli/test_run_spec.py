@@ -23,7 +23,7 @@ SETTINGS = {
     "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first", "cluster.token_lifetime": 3600,
     "cluster.rejoin_timeout": 26,
 }  # fmt: skip
-LOCKSTEP = {"sync.split_batches": "on", "sync.local_steps": 4, "sync.compression": "sparse", "sync.take_over": False}
+LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": "bf16", "sync.take_over": False}
 LOCKSTEP |= {"sync.exchange": "tls"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
@@ -31,7 +31,7 @@ ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.
 OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
 OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would wait.
 OTHERS |= {"train.batch_size"}  # A script allows only 1.
-OTHERS |= {"sync.exact"}  # It excludes local steps.
+OTHERS |= {"sync.exact", "sync.force_sharing"}  # They exclude merges.
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}
 
 
@@ -87,14 +87,7 @@ def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, t
     assert tomli.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
 
 
-@pytest.mark.parametrize("option", ["--local-steps=4", "--merge"])
-def test_exact_refuses_a_way_that_changes_the_result(paceline, tmp_path, option):
-    (tmp_path / "train.sh").touch()
-    done = paceline("run", "--exact", option, "train.sh", env=SHELL)
-    assert done.code == 2 and "--exact allows no" in done.err
-
-
-@pytest.mark.parametrize("option", ["--local-steps=1", "--code=lowrank", "--sync=bsp", "--exchange=collective"])
+@pytest.mark.parametrize("option", ["--exact", "--set=sync.force_sharing=true", "--code=lowrank", "--sync=bsp", "--exchange=collective"])
 def test_merge_refuses_a_way_without_merges(paceline, tmp_path, option):
     (tmp_path / "train.sh").touch()
     done = paceline("run", "--merge", option, "train.sh", env=SHELL)

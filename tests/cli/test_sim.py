@@ -184,7 +184,7 @@ def test_training_gives_accuracy(paceline, tmp_path):
     assert short["policies"][0]["pushes"] == 30
 
 
-@pytest.mark.parametrize("policy", ["asp", "split:local_steps=1"])
+@pytest.mark.parametrize("policy", ["asp", "split:force_sharing=true"])
 def test_validation_and_test_data_are_the_two_halves_of_the_test_set(paceline, tmp_path, policy):
     (tmp_path / "c.toml").write_text(CONFIG)
     words = ["sim", "--train", "c.toml", "--compare", policy, "--json"]
@@ -198,7 +198,7 @@ def test_validation_and_test_data_are_the_two_halves_of_the_test_set(paceline, t
 def test_split_makes_the_updates_of_bsp_and_pays_for_each_sample(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     equal = ["--set", "cluster.workers=3", "--set", "cluster.step_floor_ms=[1000, 1000, 1000]", "--steps", 100]
-    out = paceline("sim", "--train", "c.toml", *equal, "--compare", "bsp,split:local_steps=1", "--json").json
+    out = paceline("sim", "--train", "c.toml", *equal, "--compare", "bsp,split:force_sharing=true", "--json").json
     bsp, split = (policy["by_seed"][0] for policy in out["policies"])
     assert split["evaluations"][-1]["test_loss"] == pytest.approx(bsp["evaluations"][-1]["test_loss"], rel=1e-3)
     assert split["seconds"] == pytest.approx(bsp["seconds"], rel=0.1)  # Virtual time.

@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from conftest import run_script, start_script, wait_for
+from conftest import FORCE_SHARING, run_script, start_script, wait_for
 
 SCRIPT = """
 import pathlib, sys, types, torch, paceline, layers
@@ -27,7 +27,7 @@ with open("epochs", "a", buffering=1) as epochs:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("mode", [["--split-batches", "on", "--local-steps", 1], ["--sync", "asp"]], ids=["split", "whole"])
+@pytest.mark.parametrize("mode", [["--split-batches", "on", *FORCE_SHARING], ["--sync", "asp"]], ids=["split", "whole"])
 def test_both_screens_name_what_differs(tmp_path, mode):
     first, second = tmp_path / "first", tmp_path / "second"
     for folder in (first, second):

@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from conftest import NO_TAKEOVER, start_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, start_script
 
 SCRIPT = """
 import sys, torch, paceline
@@ -34,7 +34,7 @@ MODEL_BYTES = 4 * 37_382
     "dtype, options, bits, kinds",
     [
         ("float32", ["--merge"], 10, {"local_steps"}),
-        pytest.param("bfloat16", ["--exact", "--local-steps", 1], 17, set(), marks=pytest.mark.full),
+        pytest.param("bfloat16", ["--exact", *FORCE_SHARING], 17, set(), marks=pytest.mark.full),
     ],
     ids=["merges", "bf16"],
 )

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import torch
-from conftest import BUILD, NO_TAKEOVER, ROOT
+from conftest import BUILD, FORCE_SHARING, NO_TAKEOVER, ROOT
 from test_split_batches import run
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("sim_device")]
@@ -86,7 +86,7 @@ def assert_few_waits(steps):
 
 
 def test_a_plain_loop_gives_the_weights_of_one_process_with_three_waits_in_a_step(tmp_path):
-    summary, weights, first, second = train(tmp_path, "--local-steps", 1, "--exact")
+    summary, weights, first, second = train(tmp_path, *FORCE_SHARING, "--exact")
     assert summary["exact"] and not summary["failures"]
     assert_trained_as_alone(weights)
     assert_few_waits(shared_steps(first, second))
@@ -100,7 +100,7 @@ def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
 
 
 def test_a_device_and_a_cpu_keep_the_same_bits_with_mixed_dtypes_and_a_scaler(tmp_path):
-    *_, first, second = train(tmp_path, "--local-steps", 1, on_cpu=[1], is_mixed=True)
+    *_, first, second = train(tmp_path, *FORCE_SHARING, on_cpu=[1], is_mixed=True)
     steps = shared_steps(first, second)
     assert all(step["sum"] == second[step["step"]]["sum"] for step in steps)
     assert last_loss(first, second) < 0.8
@@ -133,7 +133,7 @@ for batch in loader:
 
 
 def test_the_run_admits_draws_on_the_second_device_of_a_model(tmp_path):
-    _, summary, _ = run(tmp_path, TWO_DEVICES, "-n", 2, "--local-steps", 1, *NO_TAKEOVER)
+    _, summary, _ = run(tmp_path, TWO_DEVICES, "-n", 2, *FORCE_SHARING, *NO_TAKEOVER)
     assert [difference["kind"] for difference in summary["differences"]] == ["random_draws"]
 
 
@@ -251,7 +251,7 @@ torch.save([loss, [parameter.detach().cpu() for parameter in trainer.model.param
 
 def test_a_trainer_gives_the_weights_of_one_process(tmp_path, monkeypatch):
     monkeypatch.setenv("ACCELERATE_TORCH_DEVICE", "sim")
-    _, summary, _ = run(tmp_path, TRAINER, "-n", 2, "--local-steps", 1, "--exact", "--step-floor-ms", "600,600", *NO_TAKEOVER)
+    _, summary, _ = run(tmp_path, TRAINER, "-n", 2, *FORCE_SHARING, "--exact", "--step-floor-ms", "600,600", *NO_TAKEOVER)
     shared = torch.load(tmp_path / "result")
     subprocess.run([sys.executable, "train.py"], cwd=tmp_path, check=True)
     assert summary["exact"] and all(summary["steps"])

@@ -3,11 +3,9 @@
 import json
 
 import pytest
-from conftest import ROOT, run_script
+from conftest import FORCE_SHARING, ROOT, run_script
 
 pytestmark = pytest.mark.full
-
-EXACT = ["--local-steps", 1]
 
 
 def run(folder, name, *words, options):
@@ -21,9 +19,9 @@ def run(folder, name, *words, options):
 @pytest.mark.parametrize(
     "name, words, options, steps, saved",
     [
-        ("gan.py", ["--epochs", 2], EXACT, 200, "gan.pt"),
-        ("small_gpt.py", ["--steps", 20], EXACT, 20, "small_gpt.pt"),
-        ("from_accelerate.py", ["--epochs", 1, "--samples", 640], EXACT, 20, "from_accelerate/model.safetensors"),
+        ("gan.py", ["--epochs", 2], FORCE_SHARING, 200, "gan.pt"),
+        ("small_gpt.py", ["--steps", 20], FORCE_SHARING, 20, "small_gpt.pt"),
+        ("from_accelerate.py", ["--epochs", 1, "--samples", 640], FORCE_SHARING, 20, "from_accelerate/model.safetensors"),
         ("with_lightning.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 564, "with_lightning.ckpt"),
         ("lora.py", ["--epochs", 2, "--samples", 160], ["--sync", "bsp"], 20, "lora/adapter_model.safetensors"),
     ],

@@ -4,7 +4,7 @@ import json
 
 import pytest
 import safetensors.torch
-from conftest import NO_TAKEOVER, processes_of, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, processes_of, run_script
 
 # Each sample has a weight of its own, which counts how often the sample was trained. One process hangs, where no signal reaches it.
 SCRIPT = """
@@ -42,7 +42,7 @@ ALONE = ["-np", 1]
     "options, hung_rank, loader_processes",
     [
         pytest.param(ALONE, 0, 1, id="alone"),
-        pytest.param(["-np", 2, "--split-batches", "on", "--local-steps", 1, *NO_TAKEOVER], 1, 0, id="exact", marks=pytest.mark.full),
+        pytest.param(["-np", 2, "--split-batches", "on", *FORCE_SHARING, *NO_TAKEOVER], 1, 0, id="exact", marks=pytest.mark.full),
         pytest.param(["-np", 1, "--sync", "bsp"], 0, 0, id="servers", marks=pytest.mark.full),
     ],
 )

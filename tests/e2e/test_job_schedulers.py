@@ -11,7 +11,7 @@ import sys
 
 import jobs
 import pytest
-from conftest import BIN, ROOT, start_script, wait_for
+from conftest import BIN, FORCE_SHARING, ROOT, start_script, wait_for
 from torch.distributed import TCPStore
 
 # Under a job scheduler the first process opens the default port, so these tests run one after the other.
@@ -89,7 +89,7 @@ def environment(**more):
 
 def paceline(folder, workers, *options):
     (folder / "train.py").write_text(SCRIPT)
-    return [BIN / "paceline", "run", "--local-steps", "1", *options, folder / "train.py", str(workers)]
+    return [BIN / "paceline", "run", *FORCE_SHARING, *options, folder / "train.py", str(workers)]
 
 
 def check(done, workers):

@@ -9,7 +9,7 @@ import socket
 import sys
 
 import pytest
-from conftest import BUILD, NO_TAKEOVER, processes_of, run_script, start_script, wait_for
+from conftest import BUILD, FORCE_SHARING, NO_TAKEOVER, processes_of, run_script, start_script, wait_for
 
 SCRIPT = """
 import os, pathlib, sys, torch, paceline
@@ -72,7 +72,7 @@ def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_st
     follower = next(pid for pid in processes_of(tmp_path) if pid != other.pid)
     os.kill(follower, signal.SIGSTOP)
     try:
-        options = ["--open", "--min-machines", 2, sync, "--local-steps", 1, *([] if "bsp" in sync else NO_TAKEOVER), "-m"]
+        options = ["--open", "--min-machines", 2, sync, *FORCE_SHARING, *([] if "bsp" in sync else NO_TAKEOVER), "-m"]
         first = start_script("package.train", tmp_path, 1, options=options, cwd=tmp_path, **variables)
         said = read_until(first, "s for 1 more machine (1 of 2 is ready)")
     finally:

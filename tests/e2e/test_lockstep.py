@@ -4,7 +4,7 @@ import json
 
 import pytest
 import safetensors.torch
-from conftest import NO_TAKEOVER, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
 # Each sample has a weight of its own, which counts how often the sample was trained.
 SCRIPT = """
@@ -38,7 +38,7 @@ for epoch in paceline.epochs(epochs):
 def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     run = tmp_path / "runs/latest"
-    options = ["-np", 2, "--split-batches", "on", "--local-steps", 1, *NO_TAKEOVER]
+    options = ["-np", 2, "--split-batches", "on", *FORCE_SHARING, *NO_TAKEOVER]
     stopped = run_script("train.py", options=options, cwd=tmp_path)
     assert stopped.returncode == 130, stopped.stderr
     first = json.loads((run / "summary.json").read_text())
@@ -116,7 +116,7 @@ for epoch in paceline.epochs(int(sys.argv[1])):
 @pytest.mark.parametrize("workers, epochs", [(2, 10**6), (1, 1)], ids=["while training", "in the last step"])
 def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, epochs):
     (tmp_path / "train.py").write_text(DIVERGES)
-    options = ["-np", workers, "--split-batches", "on", "--local-steps", 1, "--set", "run.checkpoint_every_samples=1", *NO_TAKEOVER]
+    options = ["-np", workers, "--split-batches", "on", *FORCE_SHARING, "--set", "run.checkpoint_every_samples=1", *NO_TAKEOVER]
     done = run_script("train.py", epochs, options=options, cwd=tmp_path)
     assert done.returncode == 4 and "training has diverged: 'weight' is NaN" in done.stderr, done.stderr
     assert not json.loads((tmp_path / "runs/latest/summary.json").read_text())["exact"]
@@ -154,11 +154,13 @@ if paceline.is_main():
 """
 
 
-@pytest.mark.parametrize("local_steps, first_alert", [(1, "drift"), pytest.param(4, "outlier", marks=pytest.mark.full)])
-def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, local_steps, first_alert):
+@pytest.mark.parametrize(
+    "way, first_alert", [(FORCE_SHARING, "drift"), pytest.param(["--merge"], "outlier", marks=pytest.mark.full)], ids=["exact", "merge"]
+)
+def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, way, first_alert):
     (tmp_path / "train.py").write_text(GARBAGE)
     # With tiny steps, a busy machine makes worker 1 seem too slow to take part.
-    options = ["-np", 2, "--split-batches", "on", "--local-steps", local_steps, "--step-floor-ms", "100,100", *NO_TAKEOVER]
+    options = ["-np", 2, "--split-batches", "on", *way, "--step-floor-ms", "100,100", *NO_TAKEOVER]
     result = run_script("train.py", options=options, cwd=tmp_path)
     assert result.returncode == 0, result.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())

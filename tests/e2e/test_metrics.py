@@ -4,7 +4,7 @@ import json
 import runpy
 
 import pytest
-from conftest import NO_TAKEOVER, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
 SCRIPT = """
 import time
@@ -43,7 +43,7 @@ if paceline.is_main():
 )
 def test_the_loss_of_a_run_is_that_of_the_script_alone(tmp_path, options, rate):
     (tmp_path / "train.py").write_text(SCRIPT.replace("RATE", str(rate)))
-    done = run_script("train.py", options=["-n", 2, "--local-steps", 1, "--step-floor-ms", "30,70", *options], cwd=tmp_path)
+    done = run_script("train.py", options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", "30,70", *options], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     history = json.loads((tmp_path / "runs/latest/history.json").read_text())
     curves, status = history["curves"], history["status"]

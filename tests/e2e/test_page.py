@@ -11,7 +11,7 @@ import sys
 import time
 
 import pytest
-from conftest import DEADLINE, PACELINE, hear_ctrl_c, wait_for
+from conftest import DEADLINE, FORCE_SHARING, PACELINE, hear_ctrl_c, wait_for
 
 pytestmark = pytest.mark.full
 
@@ -68,7 +68,7 @@ def browser():
 @pytest.fixture
 def run(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
-    options = ["-n", "3", "--split-batches", "on", "--local-steps", "1", "--step-floor-ms", "100,100,150"]
+    options = ["-n", "3", "--split-batches", "on", *FORCE_SHARING, "--step-floor-ms", "100,100,150"]
     path = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
     with open(tmp_path / "output", "w") as output:
         process = subprocess.Popen(

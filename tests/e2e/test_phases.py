@@ -3,7 +3,7 @@
 import runpy
 
 import pytest
-from conftest import run_script
+from conftest import FORCE_SHARING, run_script
 from test_split_batches import run
 
 # Two trials share a loader. The first has a lazy layer, unfreezes a layer between two epochs, and adds one inside a step.
@@ -34,7 +34,7 @@ for trial in range(TRIALS):
             optimizer.step()
     teacher = model
 """
-OPTIONS = "-n", 2, "--local-steps", 1
+OPTIONS = "-n", 2, *FORCE_SHARING
 
 
 def is_as_alone(folder, weights):

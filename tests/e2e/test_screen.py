@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from conftest import NO_TAKEOVER, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
 pytestmark = pytest.mark.full
 
@@ -25,7 +25,7 @@ for epoch in paceline.epochs(3):
 """
 
 
-def run(folder, *words, options=("-np", 2, "--local-steps", 1, *NO_TAKEOVER)):
+def run(folder, *words, options=("-np", 2, *FORCE_SHARING, *NO_TAKEOVER)):
     (folder / "train.py").write_text(SCRIPT)
     done = run_script("train.py", options=list(options), cwd=folder, WORDS=" ".join(words))  # Other arguments would be an edit.
     return done, json.loads((folder / "runs/latest/summary.json").read_text())

@@ -13,7 +13,7 @@ import sys
 import pytest
 import safetensors.torch
 import torch
-from conftest import run_script, start_script, wait_for_file
+from conftest import FORCE_SHARING, run_script, start_script, wait_for_file
 
 POLICY = ["--sync", "elastic_bsp"]
 
@@ -287,7 +287,7 @@ def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
 
 def test_a_script_that_fails_ends_the_run(tmp_path):
     script = SCRIPT.replace("        model.eval()", "        assert not paceline.is_main(), 'a bug'")
-    done, _ = run(tmp_path, workers=2, script=script, exit_code=4, options=["--local-steps", 1])
+    done, _ = run(tmp_path, workers=2, script=script, exit_code=4, options=FORCE_SHARING)
     assert "AssertionError: a bug" in done.stderr
     assert ".safetensors" in done.stderr, "what was trained is kept"
 

@@ -6,7 +6,7 @@ import signal
 import pytest
 import safetensors.torch
 import torch
-from conftest import start_script, wait_for, wait_for_file
+from conftest import FORCE_SHARING, start_script, wait_for, wait_for_file
 
 SCRIPT = """
 import os, pathlib, signal, sys, torch, paceline
@@ -40,7 +40,7 @@ finally:
 
 def start(folder, when, workers):
     (folder / "train.py").write_text(SCRIPT)
-    run = start_script("train.py", when, options=["-np", workers, "--local-steps", 1], cwd=folder)
+    run = start_script("train.py", when, options=["-np", workers, *FORCE_SHARING], cwd=folder)
     return run, int(wait_for_file(run, folder, "*.pid").stem)
 
 

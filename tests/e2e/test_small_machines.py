@@ -6,7 +6,7 @@ import re
 import pytest
 import safetensors.torch
 import torch
-from conftest import run_script
+from conftest import FORCE_SHARING, run_script
 
 # Each sample has a weight of its own, which adds up the learning rates of the steps that have trained the sample.
 SCRIPT = """
@@ -36,7 +36,7 @@ for epoch in paceline.epochs(3):
         scheduler.step()
 """
 BACK_ENDS = {
-    "split": ["--split-batches", "on", "--local-steps", 1],
+    "split": ["--split-batches", "on", *FORCE_SHARING],
     "whole": ["--sync", "asp", "--split-batches", "off", "--set", "optimizer.lr_scale=per_update"],
 }
 
@@ -72,7 +72,7 @@ for _ in loader:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("options", [["--local-steps", 4], ["--sync", "bsp"]], ids=["split", "whole"])
+@pytest.mark.parametrize("options", [["--merge"], ["--sync", "bsp"]], ids=["split", "whole"])
 def test_a_run_that_cannot_fit_says_so_before_it_trains(tmp_path, options):
     (tmp_path / "train.py").write_text(TOO_LARGE)
     done = run_script(tmp_path / "train.py", options=["-np", 2, *options], cwd=tmp_path)

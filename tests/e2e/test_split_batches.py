@@ -8,7 +8,7 @@ import sys
 import pytest
 import safetensors.torch
 import torch
-from conftest import NO_TAKEOVER, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
 SCRIPT = """
 import torch
@@ -48,8 +48,8 @@ def run(folder, script, *options, engine=("--split-batches", "on")):
 
 
 @pytest.mark.full
-def test_local_steps_keep_the_steps_and_the_schedule(tmp_path):
-    printed, summary, _ = run(tmp_path, SCRIPT, "-n", 2, "--local-steps", 4, "--step-floor-ms", "30,60")
+def test_merges_keep_the_steps_and_the_schedule(tmp_path):
+    printed, summary, _ = run(tmp_path, SCRIPT, "-n", 2, "--merge", "--step-floor-ms", "30,60")
     assert printed[:2] == ["150", "150"] and all(summary["steps"])
     assert float(printed[2]) < 2 * runpy.run_path(str(tmp_path / "train.py"))["loss"]
 
@@ -72,7 +72,7 @@ for x in loader:
 
 
 def test_a_loss_whose_parts_do_not_add_up_gets_whole_micro_batches(tmp_path):
-    _, summary, weights = run(tmp_path, MASKED, "-n", 2, "--step-floor-ms", "40,60", engine=["--local-steps", 1])
+    _, summary, weights = run(tmp_path, MASKED, "-n", 2, "--step-floor-ms", "40,60", engine=FORCE_SHARING)
     torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
     assert summary["exact"] and all(summary["steps"])
 
@@ -94,7 +94,7 @@ for position, _ in enumerate(loader):
 
 @pytest.mark.full
 def test_steps_stay_whole_if_the_loop_picks_its_data_by_its_position(tmp_path):
-    _, summary, weights = run(tmp_path, CACHED, "-n", 2, "--step-floor-ms", 40, engine=["--local-steps", 1])
+    _, summary, weights = run(tmp_path, CACHED, "-n", 2, "--step-floor-ms", 40, engine=FORCE_SHARING)
     torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
     assert summary["audits"] == {"passed": 0, "failed": 1} and summary["exact"]
 
@@ -123,7 +123,7 @@ for x in loader:
 @pytest.mark.parametrize("first", [0, 18])
 def test_steps_stay_whole_if_the_script_divides_by_its_own_tokens(tmp_path, first):
     script = TOKENS.replace("FIRST", str(first))
-    _, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", "40,60", engine=["--local-steps", 1])
+    _, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", "40,60", engine=FORCE_SHARING)
     if first:  # The first audit has passed, so only the norms show it.
         assert "own_gradients" in [difference["kind"] for difference in summary["differences"]] and sum(summary["steps"]) < 76
     else:
@@ -151,7 +151,7 @@ for x in loader:
 
 @pytest.mark.full
 def test_workers_share_the_whole_batches_of_a_step_also_after_a_death(tmp_path):
-    options = ["-n", 3, "--step-floor-ms", 200, "--local-steps", 1, "--set", "cluster.restarts=0", *NO_TAKEOVER]
+    options = ["-n", 3, "--step-floor-ms", 200, *FORCE_SHARING, "--set", "cluster.restarts=0", *NO_TAKEOVER]
     script = CONTRASTIVE.replace("ACCUMULATION = 1", "ACCUMULATION = 6")
     _, summary, weights = run(tmp_path, script, *options, engine=["--split-batches", "off"])
     assert all(summary["share"]) and [failure["rank"] for failure in summary["failures"]] == [2]
@@ -183,7 +183,7 @@ def with_check(line):
 
 def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
     script = with_check("if inputs.max() > 3.5 or (paceline.rank() == 1 and paceline.steps() == 30): continue")
-    printed, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, "--local-steps", 1)
+    printed, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, *FORCE_SHARING)
     alone = runpy.run_path(str(tmp_path / "train.py"))
     torch.testing.assert_close(weights, dict(alone["model"].state_dict()), rtol=1e-3, atol=1e-4)
     assert int(printed[0]) == int(printed[1]) == alone["scheduler"].last_epoch < 150 and summary["exact"]
@@ -192,6 +192,6 @@ def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
 @pytest.mark.full
 def test_a_script_that_fails_on_a_part_hears_of_whole_batches(tmp_path):
     (tmp_path / "train.py").write_text(with_check("assert paceline.steps() < 20 or len(inputs) in (32, 22)"))
-    options = ["-n", 2, "--split-batches", "on", "--step-floor-ms", 20, "--local-steps", 1, "--set", "cluster.restarts=0"]
+    options = ["-n", 2, "--split-batches", "on", "--step-floor-ms", 20, *FORCE_SHARING, "--set", "cluster.restarts=0"]
     done = run_script("train.py", options=options, cwd=tmp_path)
     assert "--split-batches off" in done.stderr + (tmp_path / "runs/latest/logs/worker-1.log").read_text(), done.stderr

@@ -16,7 +16,7 @@ import threading
 import types
 
 import pytest
-from conftest import PACELINE, ROOT, hear_ctrl_c, wait_for
+from conftest import FORCE_SHARING, PACELINE, ROOT, hear_ctrl_c, wait_for
 
 from paceline._launch.ssh import probes
 from paceline._launch.ssh.files import Files
@@ -122,7 +122,7 @@ def start(project, hosts, name, *options):
 
 
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
-    first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", "--local-steps", "1")
+    first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", *FORCE_SHARING)
     trains = tmp_path / "follows"  # After a long cut, the host first trains a fork, which the first machine may overrule.
     wait_for("steps on the host", trains.exists)
     wait_for("the check of the host key", lambda: "stranger does not train: Host key verification failed" in said())

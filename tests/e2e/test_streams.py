@@ -43,7 +43,7 @@ if rank == 0:
     "options, case",
     [
         # The others would train a late worker's unmerged samples again, and its script has counted them already.
-        (["--split-batches", "on", "--local-steps", 4, *NO_TAKEOVER], "samples"),
+        (["--split-batches", "on", "--merge", *NO_TAKEOVER], "samples"),
         (["--split-batches", "on", *NO_TAKEOVER], "ready-made"),
         (["--sync", "bsp"], "samples"),
     ],

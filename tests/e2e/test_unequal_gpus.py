@@ -4,7 +4,7 @@ import json
 import os
 
 import pytest
-from conftest import NO_TAKEOVER, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
 FAKE_TORCH = """
 from types import SimpleNamespace
@@ -69,7 +69,7 @@ print(int(optimizer.state[model[0].bias]["step"]))
 def train(folder, *arguments):
     (folder / "train.py").write_text(TRAINS)
     # Without the floor, a worker could seem so slow on a busy machine that it sits out.
-    options = ["-np", 2, "--split-batches", "on", "--local-steps", 1, "--step-floor-ms", 150, *NO_TAKEOVER]
+    options = ["-np", 2, "--split-batches", "on", *FORCE_SHARING, "--step-floor-ms", 150, *NO_TAKEOVER]
     done = run_script("train.py", *arguments, options=options, cwd=folder)
     assert done.returncode == 0, done.stderr
     summary = json.loads((folder / "runs/latest/summary.json").read_text())

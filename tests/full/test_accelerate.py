@@ -6,7 +6,7 @@ import sys
 
 import pytest
 import torch
-from conftest import run_script
+from conftest import FORCE_SHARING, run_script
 
 pytestmark = pytest.mark.full
 
@@ -47,7 +47,7 @@ def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(t
     (script := tmp_path / "train.py").write_text(SCRIPT)
     (alone := tmp_path / "alone").mkdir()
     subprocess.run([sys.executable, script], cwd=alone, check=True, timeout=300)
-    done = run_script(script, options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "100,150", "--exact"], cwd=tmp_path)
+    done = run_script(script, options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "100,150", "--exact"], cwd=tmp_path)
     assert done.returncode == 0 and "paceline: training:" in done.stderr, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 8 + 10 + 8 and all(summary["steps"]) and not summary["failures"], done.stderr

@@ -386,10 +386,10 @@ def test_a_newcomer_whose_first_epoch_ends_without_it_has_metrics_for_its_callba
 
 
 def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_path, monkeypatch):
-    from conftest import run_script
+    from conftest import FORCE_SHARING, run_script
 
     monkeypatch.chdir(tmp_path)
-    done = run_script(pathlib.Path(__file__), options=["-np", 2, "--local-steps", 1, "--step-floor-ms", "60,120"], cwd=tmp_path)
+    done = run_script(pathlib.Path(__file__), options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "60,120"], cwd=tmp_path)
     assert done.returncode == 0 and done.stdout.count("saved") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 24 and all(summary["steps"]) and not summary["failures"]

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 import safetensors.torch
 import torch
-from conftest import BUILD, run_script
+from conftest import BUILD, FORCE_SHARING, run_script
 from paceline._base.versions import SUPPORTED
 
 pytestmark = pytest.mark.full
@@ -76,7 +76,7 @@ def programs():
 def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_path, script):
     (tmp_path / "train.py").write_text(f"{script}assert torch.__version__.startswith('{SUPPORTED['torch'][0]}.')")
     subprocess.run([programs / "python", "train.py", "alone"], cwd=tmp_path, check=True)
-    options = ["-np", 2, "--local-steps", 1, "--step-floor-ms", "150,250"]
+    options = ["-np", 2, *FORCE_SHARING, "--step-floor-ms", "150,250"]
     done = run_script("train.py", "shared", options=options, cwd=tmp_path, PATH=f"{programs}:{os.environ['PATH']}", PYTHONPATH="")
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())

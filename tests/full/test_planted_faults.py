@@ -8,7 +8,7 @@ import sys
 import pytest
 import safetensors.torch
 import torch
-from conftest import NO_TAKEOVER, run_script
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
 pytestmark = pytest.mark.full
 
@@ -66,7 +66,7 @@ LOOPS = ["plain", "trainer"]
 
 def run(folder, *words, floors="100"):
     (folder / "train.py").write_text(SCRIPT)
-    done = run_script("train.py", *words, options=["-n", 2, "--local-steps", 1, "--step-floor-ms", floors, *NO_TAKEOVER], cwd=folder)
+    done = run_script("train.py", *words, options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", floors, *NO_TAKEOVER], cwd=folder)
     assert done.returncode == 0, done.stderr
     return json.loads((folder / "runs/latest/summary.json").read_text()), done.stderr
 

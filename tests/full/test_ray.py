@@ -12,7 +12,7 @@ import ray
 import ray.tune
 import safetensors.torch
 import torch
-from conftest import BIN, DEADLINE, start_script, wait_for
+from conftest import BIN, DEADLINE, FORCE_SHARING, start_script, wait_for
 from ray.cluster_utils import Cluster
 
 pytestmark = pytest.mark.full
@@ -61,7 +61,7 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     (project / "train.py").write_text(PROGRAM)
     torch.save([{"x": row[:8], "labels": row[8:]} for row in torch.randn(1200, 9)], project / "rows.pt")
     written = (project / "train.py").stat().st_mtime_ns
-    options = ["--on", "ray", "-np", "3", "--local-steps", "1", "--split-batches", "on"]
+    options = ["--on", "ray", "-np", "3", *FORCE_SHARING, "--split-batches", "on"]
     run = start_script("train.py", tmp_path, 0, options=options, cwd=project, RAY_ADDRESS=cluster.address)
 
     def have_trained(count):

@@ -69,10 +69,10 @@ def with_lightning():
 
 @pytest.mark.parametrize("train, steps", [(with_transformers, 28), (with_lightning, 32)])
 def test_both_workers_train_each_time_and_one_saves(tmp_path, monkeypatch, train, steps):
-    from conftest import run_script
+    from conftest import FORCE_SHARING, run_script
 
     monkeypatch.chdir(tmp_path)
-    options = ["-n", 2, "--split-batches", "on", "--local-steps", 1, "--set", "sync.take_over=false"]
+    options = ["-n", 2, "--split-batches", "on", *FORCE_SHARING, "--set", "sync.take_over=false"]
     done = run_script(__file__, train.__name__, options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())

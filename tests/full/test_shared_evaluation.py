@@ -160,9 +160,9 @@ def test_a_helper_drops_a_withdrawn_batch_between_two_layers(tmp_path, run):
 
 
 def test_a_worker_that_is_killed_in_an_evaluation_changes_no_metric(tmp_path):
-    from conftest import run_script
+    from conftest import FORCE_SHARING, run_script
 
-    options = ["-n", 3, "--split-batches", "on", "--local-steps", 1, "--set", "sync.take_over=false"]
+    options = ["-n", 3, "--split-batches", "on", *FORCE_SHARING, "--set", "sync.take_over=false"]
     done = run_script(__file__, options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     (alone := make(tmp_path, 200, 5)).train()

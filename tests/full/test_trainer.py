@@ -495,9 +495,10 @@ trainer.state.save_to_json("../state.json")
 
 @pytest.mark.parametrize("hosts", [4], indirect=True)
 def test_a_frozen_host_a_killed_host_and_a_lost_leader_leave_the_weights_of_one_trainer(hosts, tmp_path):
+    from conftest import FORCE_SHARING
     from open_runs import OpenRun
 
-    options = ["--min-machines", 4, "--local-steps", 1, "--split-batches", "on"]
+    options = ["--min-machines", 4, *FORCE_SHARING, "--split-batches", "on"]
     run = OpenRun(hosts, tmp_path, *options, script=UNTIL_ENOUGH, floor=600)
     for i in (1, 2, 3):
         run.admit(i)

@@ -144,18 +144,11 @@ def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeyp
     assert first[0] != first[1] == second[0] != second[1]
 
 
-@pytest.mark.parametrize(
-    "run, options, way_out",
-    [
-        ({"policy": "bsp"}, {"local_steps": 4}, "leave out local_steps or --sync"),
-        ({"code": "frc:s=1"}, {"split_batches": False}, "add --sync bsp"),
-    ],
-)
-def test_prepare_refuses_what_the_engine_cannot_do(monkeypatch, run, options, way_out):
+def test_prepare_refuses_whole_batches_under_a_code(monkeypatch):
     monkeypatch.setattr(script, "in_run", lambda: True)
-    monkeypatch.setattr(script, "current", lambda: Session(Settings(**run)))
-    with pytest.raises(InvalidArgument, match=way_out):
-        script.prepare(torch.nn.Linear(1, 1), **options)
+    monkeypatch.setattr(script, "current", lambda: Session(Settings(code="frc:s=1")))
+    with pytest.raises(InvalidArgument, match="add --sync bsp"):
+        script.prepare(torch.nn.Linear(1, 1), split_batches=False)
 
 
 def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):

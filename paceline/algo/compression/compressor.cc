@@ -155,13 +155,6 @@ void round_to(Precision type, std::span<float> values) {
   }
 }
 
-Result<Compression> parse_compression(std::string_view name) {
-  const auto found = std::ranges::find(kNames, name);
-  if (found != std::end(kNames)) return static_cast<Compression>(found - std::begin(kNames));
-  return fail(Code::InvalidArgument, cat("\"", name, "\" is not a known compression"),
-              "use float32, bf16 or sparse");
-}
-
 std::string_view to_string(Compression compression) {
   return kNames[static_cast<std::size_t>(compression)];
 }

@@ -42,7 +42,6 @@ float max_norm(std::span<const float> values);  // A NaN counts as infinite.
 void round_to(Precision type, std::span<float> values);
 
 // The names are "float32", "bf16" and "sparse".
-Result<Compression> parse_compression(std::string_view name);
 std::string_view to_string(Compression compression);
 
 }  // namespace paceline::compression

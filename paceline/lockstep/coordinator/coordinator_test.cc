@@ -158,10 +158,11 @@ class TwoMachinesTest : public ::testing::Test {
     machines_ = {
         {.workers = 1, .is_local = true},
         {.first_worker = 1, .workers = 1, .id = 1, .main_worker = 1, .is_trusted = is_trusted}};
-    coordinator_.emplace(
-        Options{
-            .machines = machines_, .local_steps = 1, .must_split = true, .history = {.term = 1}},
-        pool_);
+    coordinator_.emplace(Options{.machines = machines_,
+                                 .forces_sharing = true,
+                                 .must_split = true,
+                                 .history = {.term = 1}},
+                         pool_);
     step(Started{});
     enroll(worker_node({0}));
     enroll(remote_);
@@ -272,8 +273,11 @@ TEST(Coordinator, SurvivesNonsenseAndDecidesNothingByItsStatistics) {
   HeapPool pool;
   int rounds = 0;
   for (std::uint64_t seed = 1; seed <= 36; ++seed) {
-    const Options options{
-        .workers = 3, .local_steps = seed % 3, .code = seed % 6 == 0 ? "cyclic:s=1" : ""};
+    const Options options{.workers = 3,
+                          .merges = seed % 3 == 2,
+                          .merge_steps = 2,
+                          .forces_sharing = seed % 3 == 1,
+                          .code = seed % 6 == 0 ? "cyclic:s=1" : ""};
     Coordinator usual(options, pool), forgetful(options, pool);
     Rng rng(seed);
     protocol::Assign round;

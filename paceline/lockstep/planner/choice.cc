@@ -56,7 +56,7 @@ Candidates helpful_workers(const Estimator& estimator) {
 std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   const Candidates all = helpful_workers(estimator);
   const std::size_t fewest = estimator.situation.user.is_forced() ? all.size() : 2;
-  const Mode mode = estimator.situation.user.asks_for_merges() ? Mode::Local : Mode::Exact;
+  const Mode mode = estimator.situation.user.merges ? Mode::Local : Mode::Exact;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
     // Each estimate looks at all its workers, so a large run tries only some of the large counts.
@@ -157,7 +157,7 @@ std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
 std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate> workers,
                                  const Plan& current) {
   situation.user.code.clear();
-  situation.user.local_steps = 1;
+  situation.user.forces_sharing = true;
   std::optional<Plan> plan = choose(situation, workers, current);
   if (!plan) return std::nullopt;
   plan->code.reason = "the run has no code now, because its partitions exceed the workers' memory";
@@ -196,6 +196,7 @@ std::optional<double> gain_of_merging(Situation situation, std::span<const Candi
     worker.has_weights = true;
     worker.is_on_trial = false;
   }
+  situation.user.merges = true;
   situation.user.compression = Compression::Sparse;
   const Estimator estimator(situation, workers);
   const std::optional<Plan> merging = best_plan(estimator, {});

@@ -45,7 +45,7 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
 }
 
 TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
-  situation.user.compression = Compression::Sparse;
+  situation.user.merges = true;
   add(1);
   add(1, 0, 150);
   EXPECT_THAT(reason(), HasSubstr("at every step"));
@@ -61,7 +61,7 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
 }
 
 TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
-  situation.user.compression = Compression::Sparse;
+  situation.user.merges = true;
   for (const auto& [weights, step, megabits] :
        {std::tuple(26e6, 0.3, 1000), {42e6, 0.9, 1000}, {124e6, 2.5, 1000}, {42e6, 0.9, 100}}) {
     workers.clear();
@@ -91,8 +91,8 @@ TEST_F(Choice, MergesAreAdvisedOnlyIfTheyArePossibleAndHelp) {
   add(1, 0, 20);
   EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
   EXPECT_NEAR(gain().value_or(0), 1.9, 0.1);
-  for (const UserChoices& user :
-       std::vector<UserChoices>{{.local_steps = 1}, {.is_exact = true}, {.has_sketches = true}}) {
+  for (const UserChoices& user : std::vector<UserChoices>{
+           {.forces_sharing = true}, {.is_exact = true}, {.has_sketches = true}}) {
     situation.user = user;
     EXPECT_FALSE(gain());
   }
@@ -137,7 +137,7 @@ TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
 
 TEST_F(Choice, AUserGetsAllWorkersEvenIfASmallerBatchIsHardlyFaster) {
   for (int i = 0; i < 4; ++i) add(1, 0.98);
-  situation.user.local_steps = 1;
+  situation.user.forces_sharing = true;
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
@@ -146,7 +146,7 @@ TEST_F(Choice, OneWorkerTrainsAWholeBatchWhateverTheUserAsksFor) {
   for (int i = 0; i < 4; ++i) add(1);
   situation.batch.least = 16;
   for (const UserChoices& user : std::vector<UserChoices>{
-           {}, {.local_steps = 4}, {.must_split = true}, {.compression = Compression::Sparse}}) {
+           {}, {.merges = true}, {.must_split = true}, {.forces_sharing = true}}) {
     situation.user = user;
     EXPECT_EQ(reason(), "worker 0 trains alone, because its batch cannot be divided");
   }

@@ -66,7 +66,7 @@ std::string resizing_text(const Candidates& all) {
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
                        const std::string& action) {
   const std::string why =
-      estimator.situation.user.local_steps > 0 || estimator.situation.user.asks_for_sparse()
+      estimator.situation.user.merges || estimator.situation.user.forces_sharing
           ? "as you have asked"
           : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
                 " beside a step of ", time_text(step));
@@ -207,12 +207,11 @@ class MergeModel final : public CostModel {
  private:
   // Chooses the steps between two messages. It stops at the first longer round that is worse.
   Plan with_best_round(Plan plan) const {
-    const bool is_given = situation_.user.local_steps > 1;
+    const std::optional<std::uint64_t>& given = situation_.user.merge_steps;
     const bool is_under_way =
         std::ranges::all_of(estimator_.members(plan), &Candidate::has_weights);
     std::optional<std::pair<double, Plan>> best;
-    for (const std::uint64_t steps :
-         is_given ? std::span(&situation_.user.local_steps, 1) : kLocalSteps) {
+    for (const std::uint64_t steps : given ? std::span(&*given, 1) : kLocalSteps) {
       plan.steps = steps;
       fit_encoding(plan);
       double merit = score(plan);

@@ -82,20 +82,18 @@ class Corrections {
 };
 
 struct UserChoices {
-  std::uint64_t local_steps = 0;  // 0: not given. 1: exact steps. More: steps between merges.
-  bool must_split = false;
-  bool is_exact = false;  // The user allows nothing that changes the result.
-  std::optional<Compression> compression = {};
-  std::string code = {};   // The gradient code, without its sketches.
-  std::uint64_t seed = 1;  // Seed of the code's coefficients.
+  bool merges = false;  // All workers merge, and make no exact steps. It requires could_merge().
+  std::optional<std::uint64_t> merge_steps = {};  // Only the simulator fixes this interval.
+  bool forces_sharing = false;  // All workers share exact steps, even if that is slower.
+  bool must_split = false;      // All workers get slices of a batch, whatever an audit finds.
+  bool is_exact = false;        // The user allows nothing that changes the result.
+  std::optional<Compression> compression = {};  // If unset, the planner chooses.
+  std::string code = {};                        // The gradient code, without its sketches.
+  std::uint64_t seed = 1;                       // Seed of the code's coefficients.
   bool has_sketches = false;
 
-  bool asks_for_sparse() const { return compression == Compression::Sparse; }
-  bool could_merge() const {
-    return !is_exact && local_steps != 1 && code.empty() && !has_sketches;
-  }
-  bool asks_for_merges() const { return could_merge() && (local_steps > 1 || asks_for_sparse()); }
-  bool is_forced() const { return must_split || local_steps > 0 || asks_for_sparse(); }
+  bool could_merge() const { return !is_exact && !forces_sharing && code.empty() && !has_sketches; }
+  bool is_forced() const { return merges || forces_sharing || must_split; }
   bool wants_all_workers() const { return is_forced() || !code.empty(); }
 };
 

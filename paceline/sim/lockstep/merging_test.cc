@@ -16,6 +16,7 @@ struct Merging : ::testing::TestWithParam<std::uint32_t> {
     setup.cluster.speeds.assign(GetParam(), {.step = milliseconds(160)});
     setup.cluster.hosts.assign(GetParam(), {.link = LinkOptions{milliseconds(1), 100'000}});
     setup.run.quorum.machines = GetParam();
+    setup.run.merges = true;
     setup.run.compression = Compression::Sparse;
   }
 

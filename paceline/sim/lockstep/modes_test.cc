@@ -70,7 +70,8 @@ constexpr Setting kSettings[] = {{Mode::Alone, Compression::Float32},
 Situation forcing(Setting setting, Situation situation) {
   const auto [mode, compression] = setting;
   situation.user.compression = compression;
-  situation.user.local_steps = core::lockstep::merges(mode) ? 2 : mode == Mode::Exact ? 1 : 0;
+  situation.user.merges = core::lockstep::merges(mode);
+  situation.user.forces_sharing = mode == Mode::Exact;
   if (mode == Mode::Coded) situation.user.code = "frc:s=1";
   return situation;
 }
@@ -88,7 +89,8 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
   Outcome train(Setting first, Setting second) {
     learner = {};
     settings.clear();
-    setup.run.local_steps = first.first == Mode::Local || second.first == Mode::Local ? 2 : 0;
+    setup.run.merges = first.first == Mode::Local || second.first == Mode::Local;
+    setup.run.merge_steps = 2;
     std::uint64_t step = 0;
     setup.run.choose = [&](const Situation& situation, auto workers, const auto&) {
       const Setting setting = step / kStepsPerSetting == 1 ? second : first;

@@ -47,7 +47,8 @@ struct Planning : ::testing::Test {
     return std::prev(rounds.upper_bound(seconds(second)))->second;
   }
 
-  lockstep::Setup setup{.program = {.units = 64,
+  lockstep::Setup setup{.run = {.compression = Compression::Sparse},  // Only merges use it.
+                        .program = {.units = 64,
                                     .steps = 200,
                                     .counts = false,
                                     .padding = kFloats,
@@ -67,10 +68,10 @@ TEST_F(Planning, ARunOnASlowLinkStaysExactAndSaysOnceWhatMergesWouldGain) {
   for (const auto& [transfer, other_step] : {std::pair(4.0, 1), {4.0, 2}, {0.4, 1}}) {
     setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(other_step)}};
     advice.clear();
-    setup.run.compression.reset();
+    setup.run.merges = false;
     const Outcome exact = train(transfer);
     EXPECT_TRUE(exact.saved->is_exact);
-    setup.run.compression = Compression::Sparse;
+    setup.run.merges = true;
     const double gain = exact.seconds / train(transfer).seconds;
     ASSERT_THAT(advice, ::testing::ElementsAre(::testing::HasSubstr("changes the result")));
     const double promised = std::stod(advice[0].substr(advice[0].find_first_of("0123456789")));
@@ -79,7 +80,7 @@ TEST_F(Planning, ARunOnASlowLinkStaysExactAndSaysOnceWhatMergesWouldGain) {
 }
 
 TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
-  setup.run.compression = Compression::Sparse;
+  setup.run.merges = true;
   EXPECT_LT(train(2, {10, seconds(15), seconds(55)}).seconds, 128);
   EXPECT_LT(at(45).encoding.bits, at(10).encoding.bits / 3);
   EXPECT_EQ(at(45).route.workers, 2U);
@@ -208,7 +209,7 @@ struct Joining : Planning {
 TEST_F(Joining, EqualMachinesShareByTheThirdStepWithoutAStateTransfer) {
   for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
-    if (mode == Mode::Local) setup.run.compression = Compression::Sparse;
+    setup.run.merges = mode == Mode::Local;
     EXPECT_EQ(train(transfer).stats.split->mode, mode);
     EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 2U) << "a background audit takes one step";
     EXPECT_LT(transferred, 1000U);
@@ -221,7 +222,7 @@ TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
   setup.program.static_sizes = 1;
   joins = seconds(70);
   for (const double transfer : {0.3, 3.0, 30.0}) {
-    if (transfer > 1) setup.run.compression = Compression::Sparse;
+    setup.run.merges = transfer > 1;
     const Outcome outcome = train(transfer);
     EXPECT_THAT(outcome.stats.split->stalls, ::testing::IsEmpty());
     EXPECT_LT(longest_step(outcome, joins), 8) << transfer;

@@ -61,16 +61,18 @@ TEST(Lockstep, IsHardlySlowerThanItsMainWorkerOnAnyFleet) {
 }
 
 TEST(Lockstep, EndsAtTheStepAtWhichTheMainScriptStops) {
-  for (const auto& [slowdown, local_steps] : {std::pair(1.0, 1U), {1.0, 4U}, {60.0, 0U}}) {
+  for (const auto& [slowdown, merges] : {std::pair(1.0, false), {1.0, true}, {60.0, false}}) {
     for (const std::uint64_t stop : {150U, 200U}) {
       lockstep::Setup setup = with_slowdowns({slowdown, 1});
-      setup.run.local_steps = local_steps;
+      setup.run.merges = merges;
+      setup.run.merge_steps = 4;
+      setup.run.forces_sharing = !merges && slowdown == 1;
       setup.program.validation = seconds(20);
       setup.program.validates_every = 30;
       setup.program.main_stops_at = stop;
       const Outcome outcome = run(setup, {.keep_log = true});
       ASSERT_EQ(outcome.failure, "");
-      EXPECT_EQ(outcome.saved->step, stop) << slowdown << " " << local_steps;
+      EXPECT_EQ(outcome.saved->step, stop) << slowdown << " " << merges;
       const bool advises = std::ranges::any_of(outcome.log, [](const std::string& line) {
         return line.find("worker 1 the first one") != std::string::npos;
       });
@@ -195,7 +197,7 @@ TEST(Lockstep, AWorkerJoinsAlthoughOneRoundCoversAnEpoch) {
   lockstep::Setup setup = with_slowdowns({0.1, 0.1});
   setup.program = {.steps = 600, .epoch_steps = 6, .counts = false};
   setup.run.workers = 1;
-  setup.run.local_steps = 1;
+  setup.run.forces_sharing = true;
   setup.cluster.hosts = {{}, {.link = LinkOptions{std::chrono::milliseconds(1), 125'000'000}}};
   const Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
@@ -236,14 +238,16 @@ TEST(Lockstep, AFirstMachineWithoutWorkersAwaitsAnotherUntilItsDeadline) {
 
 // Promise 12 says that no garbage is saved. This test says who is named and removed.
 TEST(Lockstep, NamesAWorkerThatComputesGarbageAndRemovesItIfItGoesOn) {
-  for (const std::uint64_t local_steps : {1U, 4U}) {
+  for (const bool merges : {false, true}) {
     for (const std::uint32_t bad : {0U, 1U}) {
       for (const bool is_after_exchange : {false, true}) {
         for (const std::uint64_t steps : {1U, 1000U}) {
-          SCOPED_TRACE(cat(local_steps, " ", bad, " ", is_after_exchange, " ", steps));
+          SCOPED_TRACE(cat(merges, " ", bad, " ", is_after_exchange, " ", steps));
           lockstep::Setup setup = with_slowdowns({1, 1});
           setup.program.steps = 100;
-          setup.run.local_steps = local_steps;
+          setup.run.merges = merges;
+          setup.run.merge_steps = 4;
+          setup.run.forces_sharing = !merges;
           setup.program.garbage = {bad, 20, steps, bad == 0 ? 1e5F : std::nanf(""),
                                    is_after_exchange};
           const Outcome outcome = run(setup);

@@ -13,7 +13,7 @@ using std::chrono::seconds;
 // Equal workers make 240 exact steps in two epochs. A batch takes 240 ms alone.
 lockstep::Setup equal(std::uint32_t workers) {
   lockstep::Setup setup{
-      .run = {.workers = workers, .local_steps = 1},
+      .run = {.workers = workers, .forces_sharing = true},
       .program = {.units = 24, .steps = 240, .epoch_steps = 120, .counts = false}};
   setup.cluster.speeds.assign(workers, {.step = milliseconds(240)});
   return setup;
@@ -143,7 +143,7 @@ TEST(Stalls, AFrozenHostHoldsUpNobodyWithItsAggregator) {
 
 TEST(Stalls, ACodeLosesNoTimeUnlessTooManyAreLate) {
   lockstep::Setup setup = equal(4);
-  setup.run.local_steps = 0;
+  setup.run.forces_sharing = false;
   setup.run.code = "frc:s=1";
   const double calm = run_exactly(setup).seconds;
   const Outcome one = run_exactly(frozen(setup, 1, seconds(20)));
@@ -174,7 +174,7 @@ TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
 // The run has its time budget.
 lockstep::Setup forming_in(Duration forming) {
   lockstep::Setup setup = equal(3);
-  setup.run.local_steps = 0;
+  setup.run.forces_sharing = false;
   setup.run.transport = core::Transport::Collective;
   setup.group_forming = forming;
   return setup;
@@ -187,7 +187,7 @@ TEST(Collectives, TheRunTrainsWhileAGroupFormsOrFailsTo) {
   EXPECT_GT(slow.stats.split->collective_exchanges, 150U);
   lockstep::Setup never = forming_in(seconds(1000));
   EXPECT_LT(run_exactly(never).seconds, at_once + 0.5);
-  never.run.local_steps = 1;  // Without a budget, the run waits for its first group.
+  never.run.forces_sharing = true;  // Without a budget, the run waits for its first group.
   const Outcome forced = run_exactly(never);
   EXPECT_NEAR(forced.seconds, at_once + 30, 2);
   EXPECT_EQ(forced.stats.split->collective_exchanges, 0U);

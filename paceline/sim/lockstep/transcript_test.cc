@@ -128,7 +128,7 @@ void expect_transcript(const std::string& name, const lockstep::Setup& setup) {
 
 // A batch has 12 samples. Worker 0 needs 0.6 s for a whole batch, and worker 1 needs 1.2 s.
 lockstep::Setup two_workers() {
-  lockstep::Setup setup{.run = {.workers = 2, .local_steps = 1, .must_split = true},
+  lockstep::Setup setup{.run = {.workers = 2, .forces_sharing = true, .must_split = true},
                         .program = {.units = 12, .steps = 40, .epoch_steps = 40, .counts = false}};
   setup.cluster.speeds = {{.step = milliseconds(600)}, {.step = milliseconds(1200)}};
   return setup;

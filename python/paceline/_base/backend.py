@@ -52,7 +52,6 @@ class Enrollment:
     epoch_steps: int
     last_step: int
     samples: int
-    local_steps: int | None
     must_split: bool
     can_accumulate: bool = False
     checked_batch: int = 0

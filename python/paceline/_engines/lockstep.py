@@ -262,7 +262,7 @@ class LockstepBackend:
         self._has_stepped = True
         if self._may_merge and self._replica.unknown_optimizers:
             self._may_merge = False
-            text = "the optimizer may keep a copy of the weights, which would undo each merge. Leave out --merge and --local-steps"
+            text = "the optimizer may keep a copy of the weights, which would undo each merge. Leave out --merge"
             self.report(Effect.NO_MERGES, "optimizer_weights", text)
         self._library.paceline_lockstep_end_step((c_float * len(sample))(*sample), len(sample))
 

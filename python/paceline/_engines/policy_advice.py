@@ -25,8 +25,6 @@ def why_no_servers(enrollment: Enrollment, replica: Replica) -> str | None:
 def _obstacle(enrollment: Enrollment, replica: Replica) -> str | None:
     if enrollment.phase.training or enrollment.phase.growth:
         return "the script trains in several phases"
-    if (enrollment.local_steps or 1) > 1:
-        return "the script asks for local steps"
     progress = replica.progress
     try:
         check_wrappers(replica)

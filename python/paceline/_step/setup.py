@@ -34,7 +34,6 @@ class Setup:
 
     settings: Settings
     phase: Phase = Phase()
-    local_steps: int | None = None  # None keeps the setting of `paceline run`. 0 is "auto".
     split_batches: bool | None = None
     loss_reduction: Literal["mean", "sum"] = "mean"
     after_refresh: Callable[[], object] | None = None
@@ -66,12 +65,7 @@ class Setup:
     is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
 
     def __post_init__(self) -> None:
-        run = self.settings
-        if run.policy and (self.local_steps or 1) > 1:
-            raise InvalidArgument(
-                "paceline.prepare() got local_steps, but under --sync each worker pushes each gradient", "leave out local_steps or --sync"
-            )
-        if self.shares_whole_batches and run.code:
+        if self.shares_whole_batches and self.settings.code:
             raise InvalidArgument(
                 "a gradient code needs split batches",
                 "let the workers split the batches, or add --sync bsp to average the gradients of whole batches",
@@ -205,7 +199,6 @@ class Setup:
             epoch_steps=0 if self.stream else self.epoch_steps,
             last_step=max(0, self.last_step - replica.progress.run_start) if self.last_step else 0,
             samples=division.batch_size * division.accumulation if is_even else 0,
-            local_steps=self.local_steps,
             must_split=self.split_batches is True,
             profile=profile,
             weight_bytes=sum(parameter.nbytes for parameter in replica.model.parameters if parameter.is_cpu),

@@ -79,13 +79,13 @@ class SetupDrawer {
 
   Setup draw_rough() {
     Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
-    if (setup.run.code.empty()) setup.run.local_steps = 1;
-    setup.run.compression.reset();
-    if (setup.run.code.empty() && setup.cluster.seed % 3 == 0) {
-      const bool is_sparse = one_in(2);
-      setup.run.compression = is_sparse ? Compression::Sparse : Compression::Float32;
-      setup.run.local_steps = is_sparse ? 0 : 2;
-    }
+    core::lockstep::Options& run = setup.run;
+    run.merges = run.code.empty() && setup.cluster.seed % 3 == 0;
+    run.forces_sharing = run.code.empty() && !run.merges;
+    run.merge_steps.reset();
+    run.compression.reset();
+    if (run.merges) run.compression = one_in(2) ? Compression::Sparse : Compression::Float32;
+    if (run.compression == Compression::Float32) run.merge_steps = 2;
     setup.program.exchanges = 1;
     setup.program.skips_alone = false;
     draw_stalls(setup);
@@ -170,18 +170,24 @@ class SetupDrawer {
 
   void draw_options() {
     core::lockstep::Options& run = setup_.run;
-    if (one_in(2)) run.local_steps = one_in(2) ? 1 : 2 + rng_.below(7);
+    if (one_in(2)) {
+      run.forces_sharing = one_in(2);
+      if (!run.forces_sharing) run.merge_steps = 2 + rng_.below(7);
+    }
     run.must_split = one_in(4);
     setup_.program.sets_seed = setup_.cluster.seed % 5 < 3;
     if (!one_in(4)) run.compression = Compression::Float32;
-    if (!run.compression && one_in(2) && run.local_steps != 1 && !one_in(3))
-      run.compression = Compression::Sparse;
+    const bool is_sparse = !run.compression && one_in(2) && !run.forces_sharing && !one_in(3);
+    if (is_sparse) run.compression = Compression::Sparse;
+    run.merges = is_sparse || run.merge_steps.has_value();
     if (one_in(2)) run.checkpoints.every_samples = 1 + rng_.below(setup_.program.steps);
     if (!one_in(5)) return;
     constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "cyclic_mds:s=2",
                                       "lowrank(grouped:s=1,d=2),rank=auto"};
     run.code = kCodes[rng_.below(std::size(kCodes))];
-    run.local_steps = 0;
+    run.merges = false;
+    run.merge_steps.reset();
+    run.forces_sharing = is_sparse;  // Some coded runs are forced too.
     // Under a code the Python package makes exactly one exchange in each step.
     setup_.program.exchanges = 1;
     setup_.program.skips_every = 0;
@@ -348,7 +354,10 @@ std::string describe(const Setup& setup) {
              program.skips_every == 0 ? ""
              : program.skips_alone    ? ", one skips"
                                       : ", all skip",
-             ", local steps ", setup.run.local_steps, setup.run.must_split ? ", must split" : "",
+             setup.run.merges ? ", merges" : "",
+             setup.run.merge_steps ? cat(" after ", *setup.run.merge_steps, " steps") : "",
+             setup.run.forces_sharing ? ", must share" : "",
+             setup.run.must_split ? ", must split" : "",
              setup.run.code.empty() ? "" : cat(", ", setup.run.code),
              setup.run.transport == core::Transport::Collective ? ", collective" : "",
              setup.capacities.empty() ? "" : ", capacities", ", ",

@@ -41,9 +41,7 @@ bool Promises::loses_nobody() const {
 std::string Promises::see(const protocol::Assign& assign) {
   judge_.see(assign);
   is_lossy_ |= core::lockstep::merges(assign.mode);
-  const core::lockstep::Options& run = setup_.run;
-  const bool is_sparse = run.local_steps == 0 && run.compression == Compression::Sparse;
-  const bool wants_merges = run.code.empty() && (run.local_steps > 1 || is_sparse);
+  const bool wants_merges = setup_.run.merges;
   if (is_lossy_ && !wants_merges) return "promise 14: the run merges, and the user has not asked";
   if (wants_merges && core::lockstep::exchanges_gradients(assign.mode))
     return "promise 14: the user has asked for merges, and the run exchanges gradients";

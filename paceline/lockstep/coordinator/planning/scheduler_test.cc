@@ -75,7 +75,8 @@ TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
 TEST_F(SchedulerTest, ABackgroundAuditMayUseTheWorkersOfTheLastPlan) {
   protocol::Enroll script = job.script;
   script.auditing.is_possible = true;
-  run.options.local_steps = 4;
+  run.options.merges = true;
+  run.options.merge_steps = 4;
   Job merging(script, run);
   merging.plan = job.plan;
   Scheduler own(run, merging, replication, members, rounds, stragglers);

@@ -37,7 +37,7 @@ double Replication::copy_seconds(WorkerId worker) const {
 // A late main script must replay every step, and local steps cannot be replayed. So if the run
 // merges, the price for the main worker is infinite, and the run waits for it.
 double Replication::price(WorkerId worker) const {
-  if (!job.situation.user.asks_for_merges()) return replay.price(worker);
+  if (!job.situation.user.merges) return replay.price(worker);
   return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 

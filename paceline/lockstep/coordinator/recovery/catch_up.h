@@ -55,7 +55,7 @@ class Replayer {
     bool has_fetched = false;
   };
 
-  bool is_possible() const { return !job_.situation.user.asks_for_merges(); }
+  bool is_possible() const { return !job_.situation.user.merges; }
   double replay_seconds(WorkerId worker) const;  // of one step
   bool can_catch_up(WorkerId worker) const;
   bool prefers_replay(WorkerId worker, std::uint64_t steps) const;

@@ -26,16 +26,15 @@ Situation situation_of(const Options& options, const protocol::Enroll& script,
 }  // namespace
 
 UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
-  const bool has_sketches = coding::is_low_rank(options.code);
-  const std::uint64_t local_steps = script.local_steps.value_or(options.local_steps);
-  return {.local_steps = options.is_exact || has_sketches ? std::min<std::uint64_t>(local_steps, 1)
-                                                          : local_steps,
+  return {.merges = options.merges,
+          .merge_steps = options.merge_steps,
+          .forces_sharing = options.forces_sharing,
           .must_split = script.must_split || options.must_split,
           .is_exact = options.is_exact,
           .compression = options.compression,
           .code = coding::without_sketches(options.code),
           .seed = options.seed,
-          .has_sketches = has_sketches};
+          .has_sketches = coding::is_low_rank(options.code)};
 }
 
 Job::Job(const protocol::Enroll& first, const RunState& run)

@@ -25,12 +25,14 @@ struct Options {
   std::uint32_t workers = 1;           // Workers on this host, if `machines` is empty.
   std::vector<Machine> machines = {};  // The run's hosts when the coordinator starts.
   std::uint64_t seed = 1;
-  std::uint64_t budget = 0;       // Batches until the run stops. With 0 the script decides.
-  std::uint64_t local_steps = 0;  // See UserChoices.
-  bool must_split = false;        // The run splits batches even if one worker alone is faster.
-  bool takes_over = true;         // Otherwise the run waits for late workers.
-  bool is_exact = false;          // See UserChoices.
-  std::optional<Compression> compression = {};  // Sparse asks for merges.
+  std::uint64_t budget = 0;  // Batches until the run stops. With 0 the script decides.
+  bool merges = false;       // UserChoices explains the fields that it shares with Options.
+  std::optional<std::uint64_t> merge_steps = {};
+  bool forces_sharing = false;
+  bool must_split = false;
+  bool takes_over = true;  // Otherwise the run waits for late workers.
+  bool is_exact = false;
+  std::optional<Compression> compression = {};
   std::string code = {};
   Transport transport = Transport::Auto;
   Timeouts timeouts = {};
@@ -42,7 +44,7 @@ struct Options {
   Chooser choose = lockstep::choose;  // The simulator forces changes of plan with another one.
 };
 
-// A script can override some options. Before the first script has enrolled, only the options count.
+// A script can add `must_split`. Before the first script has enrolled, only the options count.
 UserChoices choices_of(const Options& options, const protocol::Enroll& script = {});
 
 // The parts of a coordinator that outlive a phase of the script.
