@@ -29,10 +29,9 @@ inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
 }
 
 inline protocol::Profile profile_of(const nlohmann::json& description) {
-  const nlohmann::json given = description.value("profile", nlohmann::json::object());
-  protocol::Profile profile{.machine = given.value("machine", ""),
-                            .accepted = given.value("accepted", std::vector<std::string>())};
-  for (const nlohmann::json& each : given.value("facts", nlohmann::json::array())) {
+  const nlohmann::json& given = description.at("profile");
+  protocol::Profile profile{.machine = given.at("machine"), .accepted = given.at("accepted")};
+  for (const nlohmann::json& each : given.at("facts")) {
     profile.facts.push_back({.topic = each.at("topic"),
                              .name = each.at("name"),
                              .value = each.at("value"),
@@ -47,8 +46,7 @@ inline protocol::Profile profile_of(const nlohmann::json& description) {
 }
 
 inline core::OwnMemory memory_of(const nlohmann::json& description) {
-  return {description.value("weight_bytes", std::uint64_t{0}),
-          description.value("training_bytes", std::uint64_t{0})};
+  return {.weights = description.at("weight_bytes"), .training = description.at("training_bytes")};
 }
 
 inline runtime::EmbeddedWorker worker_of(const nlohmann::json& description) {

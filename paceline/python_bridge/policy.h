@@ -15,7 +15,7 @@ extern "C" {
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}],
 //    "untrained": "", "epoch_positions": 100, "last_step": 0, "reads_ahead": 0,
 //    "start": {"step": 0, "batch_size": 32},
-//    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": []}
+//    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": [], ...}
 //
 // core::ps::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group.
 // `vectors` and `scalars` are the state that the servers begin with (core::ps::OptimizerStart).

@@ -230,6 +230,7 @@ class PolicyBackend:
             "scalars": scalars,
             "profile": self._enrollment.profile,
             "weight_bytes": self._enrollment.weight_bytes,
+            "training_bytes": 0,  # The servers hold the optimizer's state.
         }
         problem = ctypes.create_string_buffer(1000)
         if self._library.paceline_policy_join(json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)):
