@@ -54,7 +54,7 @@ bool Quorum::is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready) 
   if (now.ready >= options_.machines) {
     is_met_ = now.starting == 0 || waited >= options_.grace;
     if (!is_met_) out.emit(SetTimer{TimerId::Wake, *since_ + options_.grace});
-    if (is_met_ && told_) out.log(Level::Warning, cat(now.ready, " machines are ready"));
+    if (is_met_ && told_) out.log(Level::Info, cat(now.ready, " machines are ready"));
     return is_met_;
   }
   const std::string state = cat(

@@ -120,21 +120,26 @@ void warn_of_a_slow_link(const std::string& address, double bytes_per_second, do
              " s. If a faster network connects both machines, join with that address"));
 }
 
-// Tells the user what to type on other machines. `words` follow the token.
-void invite(const std::vector<net::JoinToken>& keys, const std::string& words) {
-  const auto is_loopback = [](const net::JoinToken& key) {
-    return runtime::is_loopback(runtime::ip_of(key.address));
-  };
-  std::string text = cat(
-      is_loopback(keys.front()) ? "only this machine, or a tunnel to it, can join the run. There"
-                                : "other machines can join this run. On each",
-      ", type:\n    paceline join ", net::to_string(keys.front()), words.empty() ? "" : " ", words);
+bool has_loopback_address(const net::JoinToken& key) {
+  return runtime::is_loopback(runtime::ip_of(key.address));
+}
+
+// Tells the user what to type on other machines.
+void invite(const Hosting& hosting, const std::vector<net::JoinToken>& keys) {
+  if (!hosting.invitation) return;
+  const bool needs_tunnel = has_loopback_address(keys.front());
+  if (needs_tunnel && !hosting.invitation_file.empty()) return;  // `--on` makes the tunnels.
   std::vector<std::string> others;
-  for (std::size_t i = 1; i < keys.size(); ++i) {
-    if (!is_loopback(keys[i])) others.push_back(keys[i].address);
+  for (const net::JoinToken& key : std::span(keys).subspan(1)) {
+    if (!has_loopback_address(key)) others.push_back(key.address);
   }
-  if (!others.empty()) text += cat("\n  or, if that address does not work, with ", join(others));
-  notify(text);
+  const std::string also = others.empty() ? "" : cat(" (it also listens at ", join(others), ")");
+  const std::string who =
+      needs_tunnel ? cat("only this machine, or a tunnel to it, can join the run", also, ". There")
+                   : cat("other machines can join this run", also, ". On each");
+  const std::string& words = *hosting.invitation;
+  notify(cat(who, ", type:\n    paceline join ", net::to_string(keys.front()),
+             words.empty() ? "" : " ", words));
 }
 
 HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Session& session) {
@@ -164,7 +169,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   };
   std::string unwritten_file = hosting.invitation_file;
   const auto on_invitation = [&](const std::vector<net::JoinToken>& keys) {
-    if (hosting.invitation) invite(keys, *hosting.invitation);
+    invite(hosting, keys);
     if (const std::string file = std::exchange(unwritten_file, {}); !file.empty()) {
       std::string text = folder.path.string();
       for (const net::JoinToken& key : keys) text += cat("\n", net::to_string(key));
@@ -302,8 +307,10 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
       model += "; if your script saves its own model, use that one";
     const auto main_host = remote_main_host(result.folder);
     if (main_host) model += cat("; the main script saves its files on ", *main_host);
-    // `run --on` needs one more line for the files that the script has written on other machines.
-    const std::size_t room = report::kClosingLines - (hosting.invitation_file.empty() ? 0 : 1);
+    // A calm run prints eight lines at most. The page and the plan take two of them. `--open` takes
+    // two for its invitation, and `--on` two for its hosts and their files.
+    const bool invites = hosting.invitation || !hosting.invitation_file.empty();
+    const std::size_t room = report::kClosingLines - (invites ? 1 : 0);
     for (const std::string& line :
          report::outcome_lines(config, result.stats, model, result.status, room))
       notify(line);

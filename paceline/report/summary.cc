@@ -452,12 +452,14 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
            "training:", found.verdict ? work_text(stats, status) : "the run has completed no step");
   if (found.verdict && stats.workers.size() > 1)
     add_line(lines, "speed-up:", speedup_text(training));
-  if (const std::string saved = saved_bytes_text(training); !saved.empty())
-    add_line(lines, "code:", cat("saved ", saved));
 
   constexpr std::size_t kVerdictAndModel = 2;
-  if (lines.size() + kVerdictAndModel < room)
-    add_line(lines, "time:", text(field(training, "time"), "text"));
+  const auto add_detail = [&](const char* label, const std::string& words) {
+    if (lines.size() + kVerdictAndModel < room) add_line(lines, label, words);
+  };
+  if (const std::string saved = saved_bytes_text(training); !saved.empty())
+    add_detail("code:", cat("saved ", saved));
+  add_detail("time:", text(field(training, "time"), "text"));
 
   add_line(lines, "stalls:", stalls_text(training));
   if (!stats.alerts.empty())

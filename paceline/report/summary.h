@@ -60,8 +60,8 @@ double training_seconds(const core::RunStats& stats);
 // A run in which nothing went wrong ends with at most this number of lines.
 constexpr std::size_t kClosingLines = 5;
 // Returns the labelled lines with which a script's run ends. `model` says where the model is.
-// `status` is the last status of the run. The detail "time:" appears only if it fits into `room`
-// lines. Lines about trouble always appear, and do not count.
+// `status` is the last status of the run. The details "code:" and "time:" appear only if they fit
+// into `room` lines. Lines about trouble always appear, and do not count.
 std::vector<std::string> outcome_lines(const store::RunSpec& config, const core::RunStats& stats,
                                        const std::string& model, const Json& status = {},
                                        std::size_t room = kClosingLines);

@@ -98,6 +98,8 @@ class Host:
     def say(self, text):
         self.said.append(text)
 
+    log = say
+
     def install(self, remote_python="", wheels=(), hf_cache=()):
         return Environment(remote_python, wheels, self.home.parent, hf_cache).install(self, f"{self.home}/work", {})
 

@@ -148,7 +148,7 @@ class Environment:
         """Returns a folder on the host that has these files."""
         entry = f"{host.cache}/envs/{kind}-{_hash([(name, _stamp(files[name])) for name in sorted(files)])}"
         if entry not in present:
-            host.say(f"sending {kind}")
+            host.log(f"sending {kind}")
             files = files | {".done": b""}
             part = f"{host.cache}/envs/part-{secrets.token_hex(8)}"
             with tempfile.TemporaryDirectory(dir=self._scratch) as stage:

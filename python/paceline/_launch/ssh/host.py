@@ -82,6 +82,7 @@ class Host:
         self.login = shlex.join(["ssh", *self._target])
         self.cache = self.home = self._socket = ""
         self.caller = ""  # This machine's IP address, as the host sees it.
+        self.log_file: Path | None = None  # It is None until the run has a folder.
         self._has_rsync = False
         self._master: subprocess.Popen[bytes] | None = None
         self._holder = ""  # Process ID of hold.sh there.
@@ -91,6 +92,15 @@ class Host:
 
     def say(self, text: str) -> None:
         terminal.say(f"{self.name}: {text}")
+
+    def log(self, text: str) -> None:
+        """Records a routine step. The terminal gets it only if no log file takes it."""
+        if self.log_file:
+            with contextlib.suppress(OSError):
+                with self.log_file.open("a", errors="replace") as file:
+                    print(time.strftime("%H:%M:%S"), f"{self.name}:", *terminal.without_escapes(text).splitlines(), file=file)
+                return
+        self.say(text)
 
     @contextlib.contextmanager
     def connected(self) -> Iterator[None]:

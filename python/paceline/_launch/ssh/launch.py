@@ -85,7 +85,10 @@ def launch(request: Request, scratch: Path) -> int:
         routes=dict.fromkeys(names, ""),
         has_own_worker=tomli.loads((folder / "config.toml").read_text())["cluster"]["workers"] > 0,
     )
-    terminal.say(f"setting up {terminal.some(names)}. If this machine fails, `paceline fetch` brings the model home later")
+    log_file = folder / "logs/ssh.log"
+    for host in hosts:
+        host.log_file = log_file
+    terminal.say(f"setting up {terminal.some(names)} (see {log_file}). If this machine fails, `paceline fetch` brings the model home later")
     members = [Member(host, run) for host in hosts]
     needed = max(request.min_machines - 1, int(request.min_machines > 0 and not run.has_own_worker))
     if is_hopeless := _waits_in_vain(first, folder, members, needed):

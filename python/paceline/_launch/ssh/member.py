@@ -237,7 +237,7 @@ class Member:
                 raise HostError("the run has ended")
             if not listens and not run.has_own_worker and len(run.routes) > 1:
                 self._host.say("reaches the other hosts only through this machine, so the run stops while this machine sleeps")
-            self._host.say(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
+            self._host.log(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
             self._token, self._output = run.token(), Output(self._host.name, not run.has_own_worker)
             self._has_joined, self.is_running, self._has_failed = True, True, False
             workspace.join(paceline, script if listens else ["--no-listen", *script], f"{address}/{self._token}", variables)

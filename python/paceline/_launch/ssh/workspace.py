@@ -72,7 +72,7 @@ class Workspace:
             self._call("make_folders", names=files.folders)
         if changed:
             size = terminal.size(sum(files.sizes[name] for name in changed))
-            self._host.say(f"sending {terminal.some(changed, 3)} ({size}) to the cache in {self._host.cache}")
+            self._host.log(f"sending {terminal.some(changed, 3)} ({size}) to the cache in {self._host.cache}")
             self._send(files, [name for name in changed if name.endswith(SOURCES)])  # The user may edit them while the data travels.
             self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
@@ -186,7 +186,7 @@ class Workspace:
         surplus = {name for name in there.keys() - in_the_way - files.sizes.keys() if not files.is_ignored(name)}
         if own := surplus - sent:
             size = terminal.size(_size(there[name] for name in own))
-            self._host.say(f"keeps {size} in {self.folder} that Paceline has not sent: {terminal.some(own)}")
+            self._host.log(f"keeps {size} in {self.folder} that Paceline has not sent: {terminal.some(own)}")
         self._call("delete", names=surplus & sent)
         self._call("write_sent", names=files.sizes)
 
