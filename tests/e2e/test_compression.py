@@ -3,6 +3,7 @@
 import json
 import re
 
+import calm_runs
 import pytest
 from conftest import FORCE_SHARING, NO_TAKEOVER, start_script
 
@@ -45,9 +46,12 @@ def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kind
         (folder / "train.py").write_text(SCRIPT)
     own = ["-np", 1, "--step-floor-ms", 250]
     run = start_script("train.py", dtype, options=[*own, "--open=127.0.0.1:0", "--min-machines", 2, *options, *NO_TAKEOVER], cwd=first)
-    key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
-    joiner = start_script("train.py", dtype, command="join", options=[key, *own], cwd=second)
-    errors = run.communicate(timeout=300)[1] + joiner.communicate(timeout=300)[1]
+    said = ""
+    while not (invitation := re.search(r"paceline join (\S+)", said)):
+        said += next(run.stderr)
+    joiner = start_script("train.py", dtype, command="join", options=[invitation[1], *own], cwd=second)
+    said += run.communicate(timeout=300)[1]
+    errors = said + joiner.communicate(timeout=300)[1]
     assert (run.returncode, joiner.returncode) == (0, 0), errors
     assert float((second / "loss").read_text()) == float((first / "loss").read_text()) < 0.15
     summary = json.loads((first / "runs/latest/summary.json").read_text())
@@ -56,3 +60,4 @@ def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kind
     if "local_steps" in kinds:
         logs = "".join(log.read_text() for log in (first / "runs/latest/logs").glob("coordinator*"))
         assert int(re.search(r"worker 1 gets the replica of step \d+ in (\d+) bytes", logs)[1]) < MODEL_BYTES / 4
+    calm_runs.check_lines(said, first / "runs/latest")

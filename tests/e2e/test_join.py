@@ -5,6 +5,7 @@ import re
 import signal
 import sys
 
+import calm_runs
 import pytest
 import safetensors.torch
 import torch
@@ -71,6 +72,7 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
     assert max(epochs) > 1
     for epoch in range(max(epochs)):
         assert sorted(epochs[epoch]) == list(range(960)), f"epoch {epoch}"
+    calm_runs.check_lines(run.errors(0), run.run_folder(0))
 
 
 @pytest.mark.full

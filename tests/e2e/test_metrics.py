@@ -3,6 +3,7 @@
 import json
 import runpy
 
+import calm_runs
 import pytest
 from conftest import FORCE_SHARING, NO_TAKEOVER, run_script
 
@@ -51,3 +52,4 @@ def test_the_loss_of_a_run_is_that_of_the_script_alone(tmp_path, options, rate):
     assert curves["loss"]["values"] == pytest.approx(runpy.run_path(str(tmp_path / "train.py"))["losses"], rel=1e-3)
     assert curves["test_loss"]["values"] == [0.25] and status["total_steps"] == 38
     assert status["workers"][0]["device"].startswith("CPU, ") and status["workers"][0]["sent_bytes"] > 0
+    calm_runs.check_lines(done.stderr, tmp_path / "runs/latest")

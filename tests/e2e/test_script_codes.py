@@ -2,6 +2,7 @@
 
 import runpy
 
+import calm_runs
 import pytest
 import torch
 from conftest import NO_TAKEOVER, run_script
@@ -106,6 +107,7 @@ def test_a_run_says_once_why_its_code_saves_nothing(tmp_path, code, engine):
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("saves little or nothing") == 1 and "autocast" in done.stderr
     assert "code:     saved " in done.stderr
+    calm_runs.check_lines(done.stderr, tmp_path / "runs/latest")
 
 
 ON_SERVERS = """

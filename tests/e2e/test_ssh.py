@@ -15,6 +15,7 @@ import tempfile
 import threading
 import types
 
+import calm_runs
 import pytest
 from conftest import FORCE_SHARING, PACELINE, ROOT, hear_ctrl_c, wait_for
 
@@ -182,6 +183,8 @@ def test_all_hosts_that_keep_files_share_the_last_of_five_lines(project):
     lines = said()[said().index("paceline: training:") :].splitlines()
     assert len(lines) <= 5, said()
     assert re.search("keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]), said()
+    assert "twin: starts, through the SSH tunnel" in (project / "runs/latest/logs/ssh.log").read_text()
+    calm_runs.check_lines(said(), project / "runs/latest")
 
 
 def test_a_file_that_a_late_host_misses_is_named_and_ctrl_c_ends_everything(project, tmp_path):

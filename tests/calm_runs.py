@@ -1,0 +1,54 @@
+"""A calm run prints at most eight lines of its own, apart from progress and losses.
+
+A busy machine adds lines, so this file lists what slowness alone can cause. Any other line counts, and so does a new one.
+"""
+
+import json
+import re
+
+MOST_LINES = 8
+
+PROGRESS = (
+    r"(\d+ %, )?step \d+\b",
+    r".*\d\S* (samples|steps) a second",
+    r"training loss of ",
+    r"\S+: \[[# ]{20}\] ",
+    r".* joins with \d+ workers?$",
+    r"waiting up to \d+ s for \d+ more machine",
+)
+# Only the first plan counts.
+PLANS = (r"\d+ workers (split|share|make exact steps) ", r"worker \d.* trains alone, ", r"one worker trains without a code")
+DELAYS = (
+    r"stalls: ",
+    r"still waiting for ",
+    r"everybody waits for ",
+    r"waiting for the main script",
+    r"the run waits for late workers",
+    r"the network is too slow",
+    r".* has (said nothing|been silent) for ",
+)
+# These may have many consequences, so the run is not calm.
+TROUBLES = (
+    r"(reason|doubt|alerts): ",
+    r".*(sharing|slicing) has changed ",
+    r".*(is lost|is out|is back|is still working|has failed|not answer|cannot be reached|says nothing|trying again|from now on)",
+    r".*(If it still trains|cannot clean up|goes on without|killing what still runs|--sync elastic_bsp)",
+)
+
+
+def _is_any(patterns, line):
+    return any(re.match(f"paceline: {pattern}", line) for pattern in patterns)
+
+
+def check_lines(errors, folder):
+    """`errors` is the standard error of a run that has ended, and `folder` is that run's folder."""
+    messages = re.findall(r"^paceline: .*(?:\n .*)*", errors, re.MULTILINE)
+    assert messages, errors
+    if any(_is_any(TROUBLES, message) for message in messages):
+        return
+    if json.loads((folder / "history.json").read_text())["status"]["alerts"]:
+        return
+    plans = [message for message in messages if _is_any(PLANS, message)]
+    others = [message for message in messages if not _is_any(PROGRESS + PLANS + DELAYS, message)]
+    counted = "\n".join(plans[:1] + others)
+    assert len(counted.splitlines()) <= MOST_LINES, counted
