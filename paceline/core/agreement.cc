@@ -132,7 +132,7 @@ void note_rounding(RunStats& stats, Outbox& out, std::span<const Fact> own,
       continue;
     const std::string text =
         cat(shown(mine.name), " is not quite the same ", sides.own, " as ", sides.first);
-    add_reason(stats.split ? stats.split->differences : stats.pushes.differences,
+    add_reason(stats.lockstep ? stats.lockstep->differences : stats.pushes.differences,
                {"rounding", text});
     return out.log(Level::Warning, cat(text, ". Rounding can explain that, so the run goes on"));
   }

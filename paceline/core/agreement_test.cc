@@ -141,8 +141,8 @@ class Resume : public ::testing::Test {
   // Trains a step with this script, and writes the next checkpoint.
   Assessment resume(const protocol::Profile& own, const std::string& frozen = "abc") {
     EXPECT_EQ(refusal(own, frozen), "");
-    RunStats stats{.samples = {.applied = 1}, .split = LockstepStats{}};
-    inherit_reasons(checkpoint_, *stats.split);
+    RunStats stats{.samples = {.applied = 1}, .lockstep = LockstepStats{}};
+    inherit_reasons(checkpoint_, *stats.lockstep);
     Outbox out;
     lines_.clear();
     out.begin(Time{}, lines_);

@@ -18,8 +18,9 @@ constexpr std::uint32_t kMaxPatienceDoublings = 2;
 
 }  // namespace
 
-std::optional<Failure> HangDetector::take(WorkerId worker, const protocol::Activity& activity) {
-  using Kind = protocol::Activity::Kind;
+std::optional<Failure> HangDetector::take(WorkerId worker,
+                                          const protocol::ScriptActivity& activity) {
+  using Kind = protocol::ScriptActivity::Kind;
   const Time now = out_.now();
   Watched& its = watched_[worker];
   if (!its.heard || now - *its.heard > kFrozen) its.heard_since = now;

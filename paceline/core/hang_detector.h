@@ -11,8 +11,8 @@
 // timeout would also end healthy scripts, because a load or an evaluation may take minutes.
 namespace paceline::core {
 
-// Tells a script that hangs from one that works for long, by the Activity in its heartbeats. The
-// limits are multiples of `patience`:
+// Tells a script that hangs from one that works for long, by the ScriptActivity in its heartbeats.
+// The limits are multiples of `patience`:
 //
 //                                                  idle             busy
 //   a load                                         1, restart       10, restart
@@ -30,7 +30,7 @@ class HangDetector {
 
   // Takes the heartbeat of a worker that is in the run. If its script hangs, this raises an alert
   // and tells the worker to restart. It returns the failure once for each hang.
-  std::optional<Failure> take(WorkerId worker, const protocol::Activity& activity);
+  std::optional<Failure> take(WorkerId worker, const protocol::ScriptActivity& activity);
 
  private:
   struct Watched {

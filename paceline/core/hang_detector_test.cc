@@ -7,7 +7,7 @@
 namespace paceline::core {
 namespace hang_detector_test {
 
-using Kind = protocol::Activity::Kind;
+using Kind = protocol::ScriptActivity::Kind;
 using std::chrono::seconds;
 
 // Worker 1 pauses, while worker 0 waits for it.

@@ -282,7 +282,7 @@ struct RunStats {
   Time now{};
   Version version = 0;
   SampleCounts samples;
-  std::optional<LockstepStats> split;  // Null under a policy.
+  std::optional<LockstepStats> lockstep;  // Null under a policy.
   PushStats pushes;
   ByteCounts bytes;
   CheckpointStats checkpoints;

@@ -21,7 +21,8 @@ void add_edits(const RunStats& stats, const char* kind, std::vector<Difference>&
 }
 
 std::vector<Difference> differences_of(const RunStats& stats) {
-  std::vector<Difference> all = stats.split ? stats.split->differences : stats.pushes.differences;
+  std::vector<Difference> all =
+      stats.lockstep ? stats.lockstep->differences : stats.pushes.differences;
   if (stats.samples.skipped > 0) add_reason(all, {"skipped", "the run has skipped batches"});
   add_edits(stats, kEdit, all);
   // The roles compare positions in the data. They do not see a machine that has trained with other
@@ -41,13 +42,13 @@ std::vector<Difference> differences_of(const RunStats& stats) {
   return all;
 }
 
-std::vector<Difference> unchecked_of(const LockstepStats& split) {
+std::vector<Difference> unchecked_of(const LockstepStats& lockstep) {
   using enum protocol::AuditResult;
-  std::vector<Difference> all = split.unchecked;
-  const AuditStats& audits = split.audits;
-  if (!audits.shared && !split.has_sliced) return all;
+  std::vector<Difference> all = lockstep.unchecked;
+  const AuditStats& audits = lockstep.audits;
+  if (!audits.shared && !lockstep.has_sliced) return all;
   if (!audits.doubt.empty()) add_reason(all, {"slicing", audits.doubt});
-  if (split.rule.audit_result <= Undecided)
+  if (lockstep.rule.audit_result <= Undecided)
     add_reason(all,
                {"slicing", "no audit has shown that the parts of a batch add up to the whole"});
   return all;
@@ -75,8 +76,8 @@ bool read_reasons(const nlohmann::json& start, const char* key, std::vector<Diff
 Assessment assess(const RunStats& stats) {
   using enum Assessment::Verdict;
   Assessment found{.differences = differences_of(stats)};
-  if (stats.split) {
-    found.unchecked = unchecked_of(*stats.split);
+  if (stats.lockstep) {
+    found.unchecked = unchecked_of(*stats.lockstep);
   } else if (std::ranges::all_of(found.differences, is_statistical)) {
     found.unchecked = {
         {"policy", "--sync makes no audits, and takes the loss for a mean over samples or tokens"}};
@@ -107,11 +108,12 @@ void record_reasons(const RunStats& stats, Checkpoint& checkpoint) {
 }
 
 // A worker that has lost its coordinator writes a checkpoint without reasons.
-void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& split) {
+void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& lockstep) {
   const nlohmann::json start = parse_json_or_null(checkpoint.start, kLocalJson);
-  if (!read_reasons(start, "differences", split.differences) ||
-      !read_reasons(start, "unchecked", split.unchecked)) {
-    add_reason(split.unchecked, {"checkpoint", "the checkpoint does not say how it was trained"});
+  if (!read_reasons(start, "differences", lockstep.differences) ||
+      !read_reasons(start, "unchecked", lockstep.unchecked)) {
+    add_reason(lockstep.unchecked,
+               {"checkpoint", "the checkpoint does not say how it was trained"});
   }
 }
 

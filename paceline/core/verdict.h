@@ -32,6 +32,6 @@ std::string_view to_string(Assessment::Verdict verdict);  // "same"
 
 // A checkpoint carries the reasons of its run, so that a resume cannot improve the verdict.
 void record_reasons(const RunStats& stats, Checkpoint& checkpoint);
-void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& split);
+void inherit_reasons(const Checkpoint& checkpoint, LockstepStats& lockstep);
 
 }  // namespace paceline::core

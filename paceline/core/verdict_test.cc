@@ -5,10 +5,10 @@
 namespace paceline::core::verdict_test {
 namespace {
 
-std::string_view verdict_of(const LockstepStats& split, SampleCounts samples = {.applied = 1}) {
+std::string_view verdict_of(const LockstepStats& lockstep, SampleCounts samples = {.applied = 1}) {
   RunStats stats;
   stats.samples = samples;
-  stats.split = split;
+  stats.lockstep = lockstep;
   const auto verdict = assess(stats).verdict;
   return verdict ? to_string(*verdict) : "none";
 }
@@ -43,7 +43,7 @@ TEST(Verdict, FollowsFromTheFactsAndSurvivesAResume) {
     EXPECT_EQ(verdict_of(facts, {.applied = 5, .skipped = 1}), "different");
 
     RunStats stats;
-    stats.split = facts;
+    stats.lockstep = facts;
     Checkpoint checkpoint;
     record_reasons(stats, checkpoint);
     LockstepStats resumed;

@@ -102,7 +102,7 @@ class RecordedEvaluation final : public core::Evaluation {
 std::vector<double> throughputs(const core::RunStats& stats, std::optional<double> cut) {
   const bool ran_out = stats.supplied_until < stats.last_applied;
   const double end = cut && !ran_out ? *cut : to_seconds(stats.supplied_until - stats.started);
-  if (stats.split) return {end > 0 ? static_cast<double>(stats.samples.applied) / end : 0};
+  if (stats.lockstep) return {end > 0 ? static_cast<double>(stats.samples.applied) / end : 0};
   std::vector<double> rates;
   for (const core::WorkerStats& worker : stats.workers) {
     double& rate = rates.emplace_back();
@@ -309,7 +309,7 @@ class Job {
                     .failures = stats.failures.size(),
                     .events = result.events,
                     .local_steps = stats.local_steps,
-                    .local_steps_reason = stats.split ? stats.split->reason : "",
+                    .local_steps_reason = stats.lockstep ? stats.lockstep->reason : "",
                     .param_sha256 = stats.model.sha256,
                     .evaluations = stats.evaluations};
     const auto cut = result.exit_code == -1 ? experiment_.seconds : std::nullopt;

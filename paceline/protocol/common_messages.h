@@ -81,23 +81,23 @@ struct Ready {
 // ---- liveness and the end ----
 
 // A worker says what its script is doing, so that the coordinator can tell a hang from long work.
-struct Activity {
+struct ScriptActivity {
   enum class Kind : std::uint8_t { Waiting, Loading, Computing };
   Kind kind = Kind::Waiting;
   std::uint64_t nanoseconds = 0;               // Duration of the activity so far.
   std::uint64_t idle_nanoseconds = 0;          // Time since its processes last computed or read.
   std::uint64_t longest_load_nanoseconds = 0;  // Loading time of the slowest batch so far.
-  bool operator==(const Activity&) const = default;
+  bool operator==(const ScriptActivity&) const = default;
 };
 
 struct Ping {
   std::uint64_t number = 0;
-  Activity activity = {};
+  ScriptActivity activity = {};
   bool operator==(const Ping&) const = default;
 };
 struct Pong {
   std::uint64_t number = 0;
-  Activity activity = {};
+  ScriptActivity activity = {};
   bool operator==(const Pong&) const = default;
 };
 

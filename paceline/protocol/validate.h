@@ -44,8 +44,8 @@ inline std::string_view validate(Compression compression) {
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Local, "an unknown mode");
 }
-inline std::string_view validate(Activity::Kind kind) {
-  return require(kind <= Activity::Kind::Computing, "an unknown activity");
+inline std::string_view validate(ScriptActivity::Kind kind) {
+  return require(kind <= ScriptActivity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(Finding::Effect effect) {
   return require(effect <= Finding::Effect::NoServers, "an unknown effect");

@@ -9,7 +9,7 @@ using paceline::runtime::Watchdog;
 
 extern "C" {
 
-// Both numbers are those of protocol::Activity::Kind.
+// Both numbers are those of protocol::ScriptActivity::Kind.
 int paceline_watchdog_mark(int kind) {
   return static_cast<int>(Watchdog::instance().mark(static_cast<Watchdog::Kind>(kind)));
 }

@@ -107,7 +107,7 @@ Json evaluation_json(const store::RunSpec& config, const core::EvaluationStats& 
 // Returns the seconds that a user's stopwatch shows for a script's training.
 double script_seconds(const core::RunStats& stats) {
   double seconds =
-      std::max(seconds_of(stats).value_or(0), stats.split ? stats.split->times.run : 0);
+      std::max(seconds_of(stats).value_or(0), stats.lockstep ? stats.lockstep->times.run : 0);
   for (const core::WorkerStats& worker : stats.workers)
     seconds = std::max(seconds, worker.timing.run_seconds);
   return seconds;
@@ -133,7 +133,7 @@ std::optional<double> script_speedup_of(const core::RunStats& stats) {
 // Under a policy, this compares the times for the same samples. Stale gradients and fewer steps
 // may cost learning, so that is only an upper bound.
 std::optional<double> speedup_of(const store::RunSpec& config, const core::RunStats& stats) {
-  if (stats.split) return stats.split->speedup;
+  if (stats.lockstep) return stats.lockstep->speedup;
   if (config.is_script()) return script_speedup_of(stats);
   const double seconds = seconds_of(stats).value_or(0);
   double fastest = 0;
@@ -150,16 +150,17 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
 }
 
 std::optional<std::uint64_t> samples_owed(const core::RunStats& stats) {
-  if (!stats.split) return std::nullopt;
-  const core::LockstepStats& split = *stats.split;
-  return split.samples > 0 && split.units > 0 ? split.backlog * split.samples / split.units
-                                              : split.backlog;
+  if (!stats.lockstep) return std::nullopt;
+  const core::LockstepStats& lockstep = *stats.lockstep;
+  return lockstep.samples > 0 && lockstep.units > 0
+             ? lockstep.backlog * lockstep.samples / lockstep.units
+             : lockstep.backlog;
 }
 
 std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (!config.is_script()) return stats.samples.applied;
-  if (!stats.split || stats.split->samples == 0) return std::nullopt;
-  const std::uint64_t planned = stats.samples.applied * stats.split->samples;
+  if (!stats.lockstep || stats.lockstep->samples == 0) return std::nullopt;
+  const std::uint64_t planned = stats.samples.applied * stats.lockstep->samples;
   return planned - std::min(planned, *samples_owed(stats));
 }
 
@@ -184,7 +185,7 @@ Json alerts_json(const core::RunStats& stats) {
 using core::Assessment;
 
 std::string audits_text(const core::RunStats& stats) {
-  const core::AuditStats audits = stats.split ? stats.split->audits : core::AuditStats{};
+  const core::AuditStats audits = stats.lockstep ? stats.lockstep->audits : core::AuditStats{};
   if (audits.passed + audits.failed == 0) return "";
   if (audits.passed == 0 && !audits.shared) return "an audit has kept the steps whole";
   std::string text = cat(audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
@@ -244,8 +245,8 @@ std::string work_text(const core::RunStats& stats, const Json& status) {
   // A worker's steps count when its round ends, so a short run may know none.
   std::string line = cat(active > 0 && active < workers ? cat(active, " of ") : "", workers,
                          workers == 1 ? " worker" : " workers", " trained ",
-                         fixed(stats.split ? batches / batches_per_step : batches, 0),
-                         stats.split ? " steps in " : " batches in ", fixed(seconds, 1), " s");
+                         fixed(stats.lockstep ? batches / batches_per_step : batches, 0),
+                         stats.lockstep ? " steps in " : " batches in ", fixed(seconds, 1), " s");
   if (active > 1 && workers <= kMostShares && all > 0) {
     std::vector<std::string> shares;
     for (const core::WorkerStats& worker : stats.workers)
@@ -315,10 +316,10 @@ void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
 
 // The parameter server makes no audits, so the user must tell it to keep the batches whole.
 Json policy_advice_json(const store::RunSpec& config, const core::RunStats& stats) {
-  if (!stats.split || !stats.split->advises_policy) return nullptr;
+  if (!stats.lockstep || !stats.lockstep->advises_policy) return nullptr;
   const bool is_off = config.sync.split_batches == store::SplitBatches::Off;
   return {{"sync", "elastic_bsp"},
-          {"split_batches", is_off || stats.split->rule.multiple > 1 ? "off" : "auto"}};
+          {"split_batches", is_off || stats.lockstep->rule.multiple > 1 ? "off" : "auto"}};
 }
 
 Json difference_json(const core::Difference& difference) {
@@ -337,26 +338,26 @@ std::uint64_t step_at(const store::RunSpec& config, std::uint64_t samples) {
 }
 
 bool has_servers(const store::RunSpec& config, const core::RunStats& stats) {
-  return !config.is_script() || !stats.split;
+  return !config.is_script() || !stats.lockstep;
 }
 
 Json training_json(const store::RunSpec& config, const core::RunStats& stats,
                    std::optional<double> logged_loss) {
-  const std::optional<core::LockstepStats>& split = stats.split;
+  const std::optional<core::LockstepStats>& lockstep = stats.lockstep;
   Json out;
   out["speedup"] = or_null(speedup_of(config, stats));
-  const bool is_timed = split && split->speedup && split->times.ideal > 0;
-  out["time"] = is_timed ? time_json(split->times) : Json();
+  const bool is_timed = lockstep && lockstep->speedup && lockstep->times.ideal > 0;
+  out["time"] = is_timed ? time_json(lockstep->times) : Json();
   // A verdict compares the run with its script alone, and a C++ model has no script.
   const Assessment found =
-      split || config.is_script() ? core::assess(stats) : Assessment{std::nullopt};
+      lockstep || config.is_script() ? core::assess(stats) : Assessment{std::nullopt};
   out["exact"] = found.verdict ? Json(found.verdict == Assessment::Verdict::Same) : Json();
   out["verdict"] = found.verdict ? Json(to_string(*found.verdict)) : Json();
   out["differences"] = list_of(found.differences, difference_json);
   out["unchecked"] = list_of(found.unchecked, difference_json);
-  out["mode"] = split ? Json(to_string(split->mode)) : Json();
-  out["reason"] = split ? or_null(std::string_view(split->reason)) : Json();
-  out["code"] = split && !split->code.empty() ? split->code : config.code.scheme;
+  out["mode"] = lockstep ? Json(to_string(lockstep->mode)) : Json();
+  out["reason"] = lockstep ? or_null(std::string_view(lockstep->reason)) : Json();
+  out["code"] = lockstep && !lockstep->code.empty() ? lockstep->code : config.code.scheme;
   const auto [pushed, pulled, plain] = stats.bytes;
   const Json saved = static_cast<std::int64_t>(plain - pushed);
   out["bytes"] = {{"pushed", pushed},
@@ -369,14 +370,15 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
   out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
   out["audit_tolerance"] =
-      split && split->audits.passed > 0 ? Json(split->audits.tolerance) : Json();
+      lockstep && lockstep->audits.passed > 0 ? Json(lockstep->audits.tolerance) : Json();
   out["audits"] =
-      split ? Json{{"passed", split->audits.passed}, {"failed", split->audits.failed}} : Json();
-  out["collective_exchanges"] = split ? Json(split->collective_exchanges) : Json();
-  out["repeated_steps"] = split ? Json(split->repeated_steps) : Json();
-  out["stalls"] = split ? list_of(split->stalls, stall_json) : Json();
-  out["lateness"] = split ? list_of(stats.workers, lateness_json) : Json();
-  out["code_advice"] = split ? or_null(split->advice) : Json();
+      lockstep ? Json{{"passed", lockstep->audits.passed}, {"failed", lockstep->audits.failed}}
+               : Json();
+  out["collective_exchanges"] = lockstep ? Json(lockstep->collective_exchanges) : Json();
+  out["repeated_steps"] = lockstep ? Json(lockstep->repeated_steps) : Json();
+  out["stalls"] = lockstep ? list_of(lockstep->stalls, stall_json) : Json();
+  out["lateness"] = lockstep ? list_of(stats.workers, lateness_json) : Json();
+  out["code_advice"] = lockstep ? or_null(lockstep->advice) : Json();
   out["policy_advice"] = policy_advice_json(config, stats);
   out["alerts"] = alerts_json(stats);
   return out;
@@ -464,7 +466,8 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
   add_line(lines, "stalls:", stalls_text(training));
   if (!stats.alerts.empty())
     add_line(lines, "alerts:", cat("`paceline status` lists ", stats.alerts.size()));
-  if (found.verdict && (stats.split || config.is_script())) add_verdict_lines(lines, found, stats);
+  if (found.verdict && (stats.lockstep || config.is_script()))
+    add_verdict_lines(lines, found, stats);
   add_line(lines, "model:", model);
   return lines;
 }
@@ -535,8 +538,8 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   const auto sits_out = [](const core::WorkerStats& worker) {
     return worker.state == core::WorkerStats::State::SitsOut;
   };
-  out["share"] = stats.split ? list_of(stats.workers, share) : Json();
-  out["sits_out"] = stats.split ? list_of(stats.workers, sits_out) : Json();
+  out["share"] = stats.lockstep ? list_of(stats.workers, share) : Json();
+  out["sits_out"] = stats.lockstep ? list_of(stats.workers, sits_out) : Json();
   out["wait_share"] = list_of(stats.workers, wait_share);
   out["staleness"] = staleness_json(stats);
   out["pushes"] = {{"applied", stats.pushes.applied},

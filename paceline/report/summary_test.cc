@@ -218,7 +218,7 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
             "at most 1.20 times as fast as the fastest machine alone");
 
-  stats.split = {
+  stats.lockstep = {
       .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};
   stats.workers = {{.share = 6, .applied = {.samples = 70}},
                    {.share = 2, .applied = {.samples = 30}},
@@ -235,7 +235,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   script.model.script = "train.py";
   core::RunStats stats = ended();
   stats.samples.skipped = 0;
-  stats.split.emplace();
+  stats.lockstep.emplace();
   stats.workers = {{.steps = 9, .applied = {.samples = 9}, .machine = "box"},
                    {.machine = "laptop"}};
   stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
@@ -259,7 +259,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
 
 TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
   core::RunStats stats;
-  stats.split = {
+  stats.lockstep = {
       .stalls = {{.worker = {1}, .at = 2s, .step = 7, .substitutes = {{0}}, .cost = 1s}}};
   stats.workers = {{.late = {.stood_in = 3}},
                    {.late = {.stalls = 2, .away = 4s, .cost = 1200ms}},
@@ -273,16 +273,17 @@ TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
   stats.workers[1].machine = "gpubox";
   EXPECT_THAT(remark_lines(training()).at(0), testing::StartsWith("workers 1 on gpubox and 2 "));
   stats.workers.clear();
-  stats.split = {.differences = {{"loop_counter", "it\ncounts"}}, .unchecked = {{"loop", "why"}}};
+  stats.lockstep = {.differences = {{"loop_counter", "it\ncounts"}},
+                    .unchecked = {{"loop", "why"}}};
   EXPECT_THAT(remark_lines(training()),
               testing::ElementsAre("not exact: it counts", "unchecked: why"));
 }
 
 TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   core::RunStats stats;
-  stats.split = {.speedup = 1.5,
-                 .differences = {{"batch_norm", "usual"}, {"loss", "it differs. Do this"}},
-                 .unchecked = {{"loop", "it may count. Do that"}, {"slicing", "why"}}};
+  stats.lockstep = {.speedup = 1.5,
+                    .differences = {{"batch_norm", "usual"}, {"loss", "it differs. Do this"}},
+                    .unchecked = {{"loop", "it may count. Do that"}, {"slicing", "why"}}};
   stats.workers = {{.steps = 8, .applied = {.samples = 3}},
                    {.steps = 5, .applied = {.samples = 1}}};
   EXPECT_TRUE(training_json(demo(), stats)["verdict"].is_null());
@@ -306,30 +307,30 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
 TEST(SummaryTest, TheVerdictSaysWhatTheRunHasChecked) {
   core::RunStats stats;
   stats.samples.applied = 8;
-  core::LockstepStats& split = stats.split.emplace();
+  core::LockstepStats& lockstep = stats.lockstep.emplace();
   const auto verdict = [&] { return outcome_lines(demo(), stats, "").back(); };
-  split.audits.passed = 3;
+  lockstep.audits.passed = 3;
   EXPECT_EQ(
       verdict(),
       "verdict:  same, as far as checked: every step had all its samples, and 3 audits passed");
-  split.audits.tolerance = 0.09;
-  split.differences = {{"rounding", "why"}, {"batch_norm", "why"}};
+  lockstep.audits.tolerance = 0.09;
+  lockstep.differences = {{"rounding", "why"}, {"batch_norm", "why"}};
   EXPECT_EQ(verdict(),
             "verdict:  similar, as far as checked: every step had all its samples, and 3 audits "
             "passed within 9 %; it differs from one machine in rounding and batch norm");
-  split.backlog = 1;
+  lockstep.backlog = 1;
   EXPECT_THAT(verdict(), testing::Not(testing::HasSubstr("all its samples")));
 }
 
 TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
   core::RunStats stats;
   stats.samples.applied = 8;
-  stats.split = {.speedup = 1,
-                 .times = {.run = 20, .alone = 20, .ideal = 10, .start = 5, .exchange = 3}};
+  stats.lockstep = {.speedup = 1,
+                    .times = {.run = 20, .alone = 20, .ideal = 10, .start = 5, .exchange = 3}};
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
               testing::Contains("time:     a speed-up of 2.00 was possible, but the run lost 5.0 s "
                                 "at the start, 3.0 s in exchanges, 2.0 s waiting"));
-  stats.split->times.run = 12;
+  stats.lockstep->times.run = 12;
   const Json time = training_json(demo(), stats)["time"];
   EXPECT_TRUE(time["text"].is_null());
   EXPECT_EQ(time["lost_seconds"]["start"], 2);
@@ -339,7 +340,7 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithFiveLinesAtMost) {
   core::RunStats stats;
   stats.samples.applied = 8;
   stats.workers = {{.applied = {.samples = 3}}, {.applied = {.samples = 1}}};
-  stats.split = {.speedup = 1, .times = {.run = 20, .alone = 20, .ideal = 10}};
+  stats.lockstep = {.speedup = 1, .times = {.run = 20, .alone = 20, .ideal = 10}};
   const auto labels = [&](std::size_t room) {
     std::string all;
     for (const std::string& line : outcome_lines(demo(), stats, "m", {}, room))
@@ -347,7 +348,7 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithFiveLinesAtMost) {
     return all;
   };
   for (const char* kind : {"batch_norm", "local_steps", "whole_batches", "policy"}) {
-    stats.split->differences = {{kind, "why"}};
+    stats.lockstep->differences = {{kind, "why"}};
     EXPECT_EQ(labels(kClosingLines), "training:speed-up:time:verdict:model:") << kind;
     EXPECT_EQ(labels(kClosingLines - 1), "training:speed-up:verdict:model:") << kind;
   }

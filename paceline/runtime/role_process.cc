@@ -97,7 +97,7 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
 auto milestones(const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
   const std::size_t reasons =
-      stats.split ? stats.split->differences.size() + stats.split->unchecked.size() : 0;
+      stats.lockstep ? stats.lockstep->differences.size() + stats.lockstep->unchecked.size() : 0;
   return std::tuple(stats.phase, stats.training, stats.model.saved, stats.checkpoints.written,
                     stats.workers.size(), stats.alerts.size(), stats.failures.size(), reasons,
                     std::ranges::count_if(stats.workers, has_trained));
@@ -125,7 +125,7 @@ struct Reporting {
   report::Observer& observer;
   std::function<void()> send_frame;
   const Coordinator& coordinator = leased.inner();
-  std::string reason = coordinator.stats().split.value_or(core::LockstepStats{}).reason;
+  std::string reason = coordinator.stats().lockstep.value_or(core::LockstepStats{}).reason;
   std::string shown_plan = {};  // Its mode and its workers.
   Time quiet_until = {};
   decltype(milestones({})) told = {};
@@ -140,18 +140,18 @@ struct Reporting {
     if (urgent_facts(stats) != before) send_frame();
     const auto reached = milestones(stats);
     if (std::exchange(told, reached) != reached) process.send(stats_event(stats));
-    if (stats.split) show(now, stats);
+    if (stats.lockstep) show(now, stats);
     return outputs;
   }
 
   // On a busy machine the choice may change often. That must not hide the script's own output.
   // New shares alone are no news.
   void show(Time now, const core::RunStats& stats) {
-    const std::string& chosen = stats.split->reason;
+    const std::string& chosen = stats.lockstep->reason;
     if (chosen.empty() || chosen == reason || now < quiet_until - kChoicesAtOnce * kChoiceEvery)
       return;
     reason = chosen;
-    std::string plan = cat(static_cast<int>(stats.split->mode), stats.split->code);
+    std::string plan = cat(static_cast<int>(stats.lockstep->mode), stats.lockstep->code);
     for (const core::WorkerStats& worker : stats.workers)
       plan += worker.share > 0                                    ? '+'
               : worker.state == core::WorkerStats::State::SitsOut ? '-'

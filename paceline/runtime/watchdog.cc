@@ -60,8 +60,8 @@ void Watchdog::observe(const core::Input& input, core::Outputs& outputs, Duratio
 }
 
 // It reads /proc only during an activity that lasts longer than `interval`.
-protocol::Activity Watchdog::activity(Duration interval) {
-  protocol::Activity result;
+protocol::ScriptActivity Watchdog::activity(Duration interval) {
+  protocol::ScriptActivity result;
   Clock::time_point since;
   {
     const MutexLock lock(mutex_);

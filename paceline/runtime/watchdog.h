@@ -24,7 +24,7 @@ namespace paceline::runtime {
 // Invariant: after an Interrupt that restarts, no thread but the rescuer returns from mark().
 class Watchdog {
  public:
-  using Kind = protocol::Activity::Kind;
+  using Kind = protocol::ScriptActivity::Kind;
   using Log = std::function<void(const std::string&)>;
 
   // Marks an activity for as long as it lives.
@@ -66,7 +66,7 @@ class Watchdog {
     double bytes = 0;
   };
 
-  protocol::Activity activity(Duration interval) PACELINE_EXCLUDES(mutex_);
+  protocol::ScriptActivity activity(Duration interval) PACELINE_EXCLUDES(mutex_);
   void interrupt(const protocol::Interrupt& order, const Log& log) PACELINE_EXCLUDES(mutex_);
   [[noreturn]] void end_process(const Log& log) PACELINE_EXCLUDES(mutex_);
 

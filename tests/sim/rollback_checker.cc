@@ -67,7 +67,8 @@ std::string RollbackChecker::check(std::uint64_t reached, const core::RunStats& 
   const std::uint64_t applied = stats.samples.applied;
   if (applied + 1 >= reached) return {};
   const std::string what = cat("promise 16: the run goes back from ", reached, " to ", applied);
-  const std::uint64_t position = stats.split ? stats.version : applied;  // with lockstep's backlog
+  const std::uint64_t position =
+      stats.lockstep ? stats.version : applied;  // with lockstep's backlog
   for (const auto& [machine, history] : checkpoints_) {
     if (std::min(last_of(history), reached) <= position) continue;
     return cat(what, ", although ", key_of(machine), " has a checkpoint of ", last_of(history));

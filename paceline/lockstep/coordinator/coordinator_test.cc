@@ -284,7 +284,7 @@ TEST(Coordinator, SurvivesNonsenseAndDecidesNothingByItsStatistics) {
     for (int i = 0; i < 600; ++i) {
       const NodeId node = worker_node({static_cast<std::uint32_t>(rng.next() % 3)});
       const Input input = i == 0 ? Started{} : nonsense(rng, node, round, pool);
-      const_cast<RunStats&>(forgetful.stats()) = {.split = LockstepStats{},
+      const_cast<RunStats&>(forgetful.stats()) = {.lockstep = LockstepStats{},
                                                   .workers = {{}, {}, {}}};
       const auto sent = all_of<Send>(usual.step(i * milliseconds(30), input));
       const auto others = all_of<Send>(forgetful.step(i * milliseconds(30), input));

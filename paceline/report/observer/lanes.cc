@@ -69,7 +69,7 @@ void Lanes::drain_into(Frame& frame, const core::RunStats& stats) {
   for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
     const bool is_present = stats.workers[w].state != core::WorkerStats::State::Out;
     if (is_present && find(worker_node({w})) == nullptr) {
-      lane_of(w, stats.split.has_value(), known_.value_or(now));
+      lane_of(w, stats.lockstep.has_value(), known_.value_or(now));
     }
     if (Lane* const lane = find(worker_node({w}))) {
       lane->set_present(now, is_present);

@@ -29,8 +29,8 @@ std::optional<double> times(std::optional<double> value, double factor) {
 // Returns the samples of a full batch, or 0 if a script does not state them.
 double samples_in_batch(const store::RunSpec& config, const core::RunStats& stats,
                         const Json& start) {
-  if (stats.split && stats.split->samples > 0) return real(stats.split->samples);
-  if (stats.split) {  // The last batch of an epoch is shorter.
+  if (stats.lockstep && stats.lockstep->samples > 0) return real(stats.lockstep->samples);
+  if (stats.lockstep) {  // The last batch of an epoch is shorter.
     const Json& batching = field(start, "batching");
     return std::max(0.0, number(batching, "batch_size").value_or(0) *
                              number(batching, "accumulation").value_or(1));
@@ -170,7 +170,7 @@ Observer::Progress Observer::progress_of(const core::RunStats& stats) const {
   const auto step_after = [&](std::uint64_t batches) {
     return script_.first_step + batches / std::max<std::uint64_t>(script_.step_batches, 1);
   };
-  progress.step = step_after(stats.split ? std::max(stats.version, used) : used);
+  progress.step = step_after(stats.lockstep ? std::max(stats.version, used) : used);
   progress.done = real(progress.step);
   // A script that has passed the end that it named has another end.
   if (real(script_.total_steps) * 1.01 + 1 >= progress.done && script_.total_steps > 0) {
@@ -305,7 +305,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["policy"] = has_servers(config, stats) ? Json(policy) : Json();
   status.update(training_json(config, stats,
                               loss != metrics_.end() ? std::optional(loss->second) : std::nullopt));
-  if (!stats.split) {
+  if (!stats.lockstep) {
     status["reason"] = policy_reason(policy, config.code.scheme != "none");
   }
   // A run that resumes knows only its batches, until a script says how many make a step.
@@ -344,9 +344,9 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
                             const std::vector<std::string>& hosts) const {
   constexpr const char* kStates[] = {"out",      "waiting", "computing",  "done",
                                      "sits_out", "late",    "catching_up"};
-  const double units = stats.split ? real(stats.split->units) : 0;
+  const double units = stats.lockstep ? real(stats.lockstep->units) : 0;
   const double batch_positions =
-      stats.split ? units : real(core::BatchSplit::of(stats.start).positions);
+      stats.lockstep ? units : real(core::BatchSplit::of(stats.start).positions);
   const double position_samples = !options_.config.is_script() ? 1
                                   : batch_positions > 0        ? batch_samples / batch_positions
                                                                : 0;
@@ -389,7 +389,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     worker["pushed_bytes"] = its.pushed_bytes;
     worker["steps_per_second"] = or_null(steps);
     worker["steps_per_second_alone"] =
-        !stats.split && steps > 0 && busy > 0 ? Json(*steps / *busy) : Json();
+        !stats.lockstep && steps > 0 && busy > 0 ? Json(*steps / *busy) : Json();
     worker["samples_per_second"] = or_null(times(trained, position_samples));
     worker["samples_share"] = positions > 0 ? Json(real(its.applied.samples) / positions) : Json();
     worker.update(watch.to_json(to_seconds(now)));
@@ -523,9 +523,9 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   for (std::uint32_t rank = options_.config.cluster.workers; rank < stats.workers.size(); ++rank) {
     last.workers.push_back(lanes_.totals(rank));
   }
-  last.is_cut_off = !last.workers.empty() && stats.split &&
-                    stats.split->mode == protocol::Mode::Alone &&
-                    stats.split->reason.find(core::lockstep::kNetworkObstacle) != std::string::npos;
+  last.is_cut_off =
+      !last.workers.empty() && stats.lockstep && stats.lockstep->mode == protocol::Mode::Alone &&
+      stats.lockstep->reason.find(core::lockstep::kNetworkObstacle) != std::string::npos;
   if (spent_.size() > kPeriods + 1) spent_.pop_front();
   if (spent_.size() <= kPeriods) return;
 

@@ -25,7 +25,7 @@ class ObserverTest : public testing::Test {
   ObserverTest() {
     config_.model.script = "train.py";
     config_.cluster.workers = 2;
-    stats_.split = {.mode = protocol::Mode::Exact, .units = 8, .samples = 8};
+    stats_.lockstep = {.mode = protocol::Mode::Exact, .units = 8, .samples = 8};
     stats_.workers.resize(2, {.state = State::Computing, .machine = "box"});
     start_observer();
   }
@@ -143,7 +143,7 @@ TEST_F(ObserverTest, AHealthyRunHasSpeedsAndNoAlerts) {
 }
 
 TEST_F(ObserverTest, KnowsTheSpeedAlthoughTheLastBatchIsShort) {
-  stats_.split->samples = 0;
+  stats_.lockstep->samples = 0;
   stats_.start = R"({"batching": {"batch_size": 4, "accumulation": 2}})";
   begin_training();
   pass(5s);
@@ -151,7 +151,7 @@ TEST_F(ObserverTest, KnowsTheSpeedAlthoughTheLastBatchIsShort) {
 }
 
 TEST_F(ObserverTest, UnderAPolicyTheSpeedUpComesFromTheScriptsOwnTimes) {
-  stats_.split.reset();
+  stats_.lockstep.reset();
   begin_training();
   pass(2s);
   EXPECT_EQ(status("speedup"), nullptr);
@@ -323,8 +323,8 @@ TEST_F(ObserverTest, OnlyALastingSlowNetworkIsAnAlert) {
   EXPECT_THAT(active(), ElementsAre("network"));
   exchange(1min, 100ms);
   EXPECT_THAT(active(), IsEmpty());
-  stats_.split->mode = protocol::Mode::Alone;
-  stats_.split->reason = "worker 0 trains alone; a larger batch or a faster network would help";
+  stats_.lockstep->mode = protocol::Mode::Alone;
+  stats_.lockstep->reason = "worker 0 trains alone; a larger batch or a faster network would help";
   pass(1min);
   EXPECT_THAT(active(), ElementsAre("network"));
 }
@@ -389,7 +389,7 @@ TEST_F(ObserverTest, NoTelemetryReachesTheRoleOrDamagesAFrame) {
 TEST_F(ObserverTest, AModelInCxxHasCurvesAndProgressWithoutTelemetry) {
   config_ = {};
   config_.train.batch_size = 5;
-  stats_.split.reset();
+  stats_.lockstep.reset();
   stats_.samples.budget = 1000;
   stats_.pushes.applied = 1;
   stats_.train_loss = 0.7;

@@ -44,11 +44,11 @@ TEST(CodedLockstep, WaitsNeitherForALateWorkerNorForADeadOne) {
 TEST(CodedLockstep, BuildsTheCodeAnewWhenWorkersComeAndGo) {
   const Outcome fewer = run_four({kill(0, 500), kill(1, 2000)});
   EXPECT_TRUE(fewer.saved->is_exact);
-  EXPECT_EQ(fewer.stats.split->code, "frc:s=1");
-  EXPECT_THAT(fewer.stats.split->reason, ::testing::StartsWith("2 workers"));
+  EXPECT_EQ(fewer.stats.lockstep->code, "frc:s=1");
+  EXPECT_THAT(fewer.stats.lockstep->reason, ::testing::StartsWith("2 workers"));
   const Outcome back = run_four({kill(2, 500, milliseconds(1000))});
   EXPECT_TRUE(back.saved->is_exact);
-  EXPECT_THAT(back.stats.split->reason, ::testing::StartsWith("4 workers"));
+  EXPECT_THAT(back.stats.lockstep->reason, ::testing::StartsWith("4 workers"));
   const Outcome too_many = run_four({kill(2, 500), kill(3, 500)});
   EXPECT_TRUE(too_many.saved->is_exact);
   EXPECT_THAT(too_many.saved->trained, ::testing::ElementsAre(protocol::Range{0, 20 * 32}));

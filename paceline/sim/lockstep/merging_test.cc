@@ -31,7 +31,7 @@ struct Merging : ::testing::TestWithParam<std::uint32_t> {
     };
     Outcome outcome = run(setup, {.tap = count});
     EXPECT_EQ(outcome.failure, "");
-    EXPECT_THAT(outcome.stats.split->reason, ::testing::HasSubstr("merge"));
+    EXPECT_THAT(outcome.stats.lockstep->reason, ::testing::HasSubstr("merge"));
     return outcome;
   }
 
@@ -61,7 +61,7 @@ TEST_P(Merging, CopiesTheModelOnceToAWorkerThatBeginsWithOtherWeights) {
 TEST_P(Merging, AWorkerThatStartsAgainIsNotLateWhileItsCopyTravels) {
   setup.program.steps = setup.program.epoch_steps = 400;
   setup.cluster.faults = {{.node = worker_node({1}), .at = seconds(10)}};
-  EXPECT_THAT(merge().stats.split->stalls, ::testing::IsEmpty());
+  EXPECT_THAT(merge().stats.lockstep->stalls, ::testing::IsEmpty());
   EXPECT_EQ(copies, 1U);
 }
 
@@ -85,11 +85,11 @@ TEST_P(Merging, TrainsOnWhileALateMachineGetsItsState) {
 TEST_P(Merging, GoesOnWithoutALateWorkerAndTakesItBackWithoutACopy) {
   setup.cluster.speeds[1].slow = {{.factor = 90, .from = seconds(8), .until = milliseconds(8100)}};
   const Outcome outcome = merge();
-  EXPECT_EQ(outcome.stats.split->stalls.size(), 1U);
+  EXPECT_EQ(outcome.stats.lockstep->stalls.size(), 1U);
   EXPECT_GT(outcome.shares[1], 0U);
   EXPECT_LT(outcome.steps[1], 175U);
   EXPECT_EQ(copies, 0U);
-  EXPECT_THAT(outcome.stats.split->differences,
+  EXPECT_THAT(outcome.stats.lockstep->differences,
               ::testing::Contains(::testing::Field(&core::Difference::kind, "lost_change")));
 }
 

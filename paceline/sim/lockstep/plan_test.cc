@@ -125,14 +125,14 @@ TEST_F(Planning, EqualMachinesGainMoreIfTheyKnowTheCostsOfTheirMicroBatches) {
   setup.program.effort.reports_costs = true;
   const Outcome by_cost = train(0.001);
   EXPECT_LT(by_cost.seconds, 0.9 * by_count);
-  EXPECT_NEAR(by_cost.stats.split->times.alone, setup.program.work({0, 200 * 64}), 6);
+  EXPECT_NEAR(by_cost.stats.lockstep->times.alone, setup.program.work({0, 200 * 64}), 6);
 }
 
 TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   setup.program.steps = 80;
   setup.program.resize = seconds(3);
   setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(2)}};
-  EXPECT_THAT(train(0.001).stats.split->reason, ::testing::HasSubstr("new share took 3.0 s"));
+  EXPECT_THAT(train(0.001).stats.lockstep->reason, ::testing::HasSubstr("new share took 3.0 s"));
   std::set<std::uint64_t> sizes;
   for (const auto& [time, round] : rounds) {
     if (!round.parts.empty()) sizes.insert(round.parts[0].range.count);
@@ -210,7 +210,7 @@ TEST_F(Joining, EqualMachinesShareByTheThirdStepWithoutAStateTransfer) {
   for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
     setup.run.merges = mode == Mode::Local;
-    EXPECT_EQ(train(transfer).stats.split->mode, mode);
+    EXPECT_EQ(train(transfer).stats.lockstep->mode, mode);
     EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 2U) << "a background audit takes one step";
     EXPECT_LT(transferred, 1000U);
   }
@@ -224,7 +224,7 @@ TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
   for (const double transfer : {0.3, 3.0, 30.0}) {
     setup.run.merges = transfer > 1;
     const Outcome outcome = train(transfer);
-    EXPECT_THAT(outcome.stats.split->stalls, ::testing::IsEmpty());
+    EXPECT_THAT(outcome.stats.lockstep->stalls, ::testing::IsEmpty());
     EXPECT_LT(longest_step(outcome, joins), 8) << transfer;
     EXPECT_GT(outcome.steps[1], 80U) << transfer;
   }
@@ -233,7 +233,7 @@ TEST_F(Joining, ANewcomerThatCompilesIsNotLateAndStopsNobody) {
 TEST_F(Joining, AnAuditorMayCompileForAsLongAsTheTrainerDid) {
   setup.program.resize = seconds(90);
   setup.program.static_sizes = 1;
-  EXPECT_THAT(train(0.1).stats.split->stalls, ::testing::IsEmpty());
+  EXPECT_THAT(train(0.1).stats.lockstep->stalls, ::testing::IsEmpty());
 }
 
 }  // namespace paceline::sim::lockstep::plan_test

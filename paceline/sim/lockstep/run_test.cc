@@ -31,8 +31,8 @@ Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
   Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
   const double speedup = static_cast<double>(setup.program.steps) * kBatch / outcome.seconds;
-  EXPECT_GE(speedup, least_speedup) << outcome.stats.split->reason;
-  const double claimed = outcome.stats.split->times.alone / outcome.seconds;
+  EXPECT_GE(speedup, least_speedup) << outcome.stats.lockstep->reason;
+  const double claimed = outcome.stats.lockstep->times.alone / outcome.seconds;
   EXPECT_LT(claimed, 1.05 * speedup);
   EXPECT_GT(claimed, (0.95 - setup.cluster.speeds[0].jitter / 2) * speedup);
   return outcome;
@@ -108,7 +108,7 @@ TEST(Lockstep, KeepsExactStepsAndTellsTheTruthWhenStepsAreNoisy) {
 }
 
 TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
-  EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.split->mode, Mode::Alone);
+  EXPECT_EQ(run_well(with_slowdowns({1, 50}), 0.95).stats.lockstep->mode, Mode::Alone);
   EXPECT_EQ(run(with_slowdowns({1, 120})).steps[1], 2U) << "two steps measure a worker";
   // Nothing is known before the first step, so that step is mostly the slow first worker's.
   EXPECT_LT(run(with_slowdowns({50, 1})).seconds, 1.25 * 300 * kBatch);
@@ -117,7 +117,7 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   far.run.workers = 1;
   far.program.padding = 250'000;
   far.cluster.hosts = {{}, {.link = LinkOptions{std::chrono::milliseconds(10), 12'500}}};
-  EXPECT_EQ(run_well(far, 0.95).stats.split->mode, Mode::Alone);
+  EXPECT_EQ(run_well(far, 0.95).stats.lockstep->mode, Mode::Alone);
 }
 
 TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
@@ -127,21 +127,21 @@ TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     EXPECT_EQ(outcome.steps, std::vector<std::uint64_t>(3, 130)) << "no loop misses a step";
-    EXPECT_EQ(outcome.stats.split->audits.passed, 3U);
+    EXPECT_EQ(outcome.stats.lockstep->audits.passed, 3U);
   }
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.program = {.steps = 2500, .counts = false};
   const double without = run(setup).seconds;
   setup.program.multiple = 1;
   const Outcome outcome = run(setup);
-  EXPECT_GT(outcome.stats.split->audits.passed, 5U);
+  EXPECT_GT(outcome.stats.lockstep->audits.passed, 5U);
   EXPECT_LT(outcome.seconds, 1.01 * without);
 }
 
 TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.program = {.steps = 130, .multiple = 1, .parts_differ_from = 5};
-  const core::LockstepStats late = *run(setup).stats.split;
+  const core::LockstepStats late = *run(setup).stats.lockstep;
   EXPECT_EQ(late.mode, Mode::Alone);
   ASSERT_EQ(late.differences.size(), 1U);
   EXPECT_TRUE(late.differences[0].text.ends_with("Steps 4 to 13 are in doubt"));
@@ -154,7 +154,7 @@ TEST(Lockstep, AFailedAuditKeepsStepsWholeAndNamesThoseInDoubt) {
   }
 
   setup.program.parts_differ_from = 0;
-  const core::LockstepStats early = *run(setup).stats.split;
+  const core::LockstepStats early = *run(setup).stats.lockstep;
   EXPECT_EQ(early.mode, Mode::Alone);
   EXPECT_TRUE(early.differences.empty());
 }
@@ -166,11 +166,11 @@ TEST(Lockstep, RoundingFailsNoAuditAndHidesNoFault) {
     setup.program.can_add_dry_runs = is_framework;
     const core::RunStats stats = run(setup).stats;
     EXPECT_EQ(core::to_string(*core::assess(stats).verdict), "similar");
-    EXPECT_GE(stats.split->audits.passed, 2U);
-    EXPECT_GT(stats.split->audits.tolerance, 0.02);
+    EXPECT_GE(stats.lockstep->audits.passed, 2U);
+    EXPECT_GT(stats.lockstep->audits.tolerance, 0.02);
 
     setup.program.parts_differ_from = 0;
-    EXPECT_EQ(run(setup).stats.split->mode, Mode::Alone);
+    EXPECT_EQ(run(setup).stats.lockstep->mode, Mode::Alone);
   }
 }
 
@@ -180,7 +180,7 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
   setup.capacities = {20};
   const core::RunStats stats = run(setup).stats;
   EXPECT_EQ(core::to_string(*core::assess(stats).verdict), "unchecked");
-  EXPECT_EQ(stats.split->speedup, std::nullopt);
+  EXPECT_EQ(stats.lockstep->speedup, std::nullopt);
 }
 
 // A very slow first worker trains the two steps of the first audit, because nothing is known yet.
@@ -270,7 +270,7 @@ TEST(Lockstep, ALossSpikeOnOneWorkerBlamesNobody) {
     const Outcome outcome = run(setup);
     EXPECT_EQ(outcome.failure, "");
     EXPECT_TRUE(outcome.stats.alerts.empty());
-    EXPECT_TRUE(outcome.stats.split->differences.empty());
+    EXPECT_TRUE(outcome.stats.lockstep->differences.empty());
   }
 }
 
@@ -309,7 +309,7 @@ TEST(Lockstep, CountsValidationStallsAndDeathsInItsSpeedup) {
   setup.cluster.faults = {{.node = worker_node({2}), .at = seconds(3)},
                           {.node = kCoordinator, .at = seconds(15)}};
   const Outcome outcome = run(setup);
-  EXPECT_NEAR(outcome.stats.split->speedup.value() * outcome.seconds, 300 * kBatch + 2 * 4, 3);
+  EXPECT_NEAR(outcome.stats.lockstep->speedup.value() * outcome.seconds, 300 * kBatch + 2 * 4, 3);
 }
 
 TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
@@ -318,8 +318,8 @@ TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
   setup.run.takes_over = false;
   setup.cluster.speeds[1].stalls = {seconds(1), seconds(3)};
   const Outcome outcome = run_well(setup, 0.85);  // Together they would reach 0.5.
-  EXPECT_NE(outcome.stats.split->reason.find("together the workers"), std::string::npos)
-      << outcome.stats.split->reason;
+  EXPECT_NE(outcome.stats.lockstep->reason.find("together the workers"), std::string::npos)
+      << outcome.stats.lockstep->reason;
 }
 
 TEST(Lockstep, SharesFollowTheSpeeds) {

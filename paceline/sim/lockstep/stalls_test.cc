@@ -39,7 +39,7 @@ lockstep::Setup on_hosts(std::uint32_t workers, std::uint64_t bytes_per_second) 
 Outcome run_exactly(const lockstep::Setup& setup) {
   Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
-  EXPECT_TRUE(outcome.stats.split->differences.empty());
+  EXPECT_TRUE(outcome.stats.lockstep->differences.empty());
   EXPECT_TRUE(outcome.stats.alerts.empty());
   EXPECT_TRUE(outcome.stats.failures.empty());
   return outcome;
@@ -58,7 +58,7 @@ TEST(Stalls, KeepEveryPromise) {
   for (std::uint64_t seed = 1; seed <= 50; ++seed) {
     const Outcome outcome = run(draw_rough(seed));
     EXPECT_EQ(outcome.failure, "") << "again: paceline-swarm --rough --verbose --seed " << seed;
-    if (outcome.stats.split) stalls += outcome.stats.split->stalls.size();
+    if (outcome.stats.lockstep) stalls += outcome.stats.lockstep->stalls.size();
   }
   EXPECT_GT(stalls, 20U);
 }
@@ -67,8 +67,8 @@ TEST(Stalls, AFrozenWorkerCostsOnlyItsOwnWork) {
   const double calm = run_exactly(equal(3)).seconds;
   const Outcome outcome = run_exactly(frozen(equal(3), 1, seconds(18)));
   EXPECT_LT(outcome.seconds, calm + 18.0 / 3 + 0.4);
-  ASSERT_EQ(outcome.stats.split->stalls.size(), 1U);
-  const core::Stall& stall = outcome.stats.split->stalls[0];
+  ASSERT_EQ(outcome.stats.lockstep->stalls.size(), 1U);
+  const core::Stall& stall = outcome.stats.lockstep->stalls[0];
   EXPECT_EQ(stall.worker, WorkerId{1});
   EXPECT_THAT(stall.substitutes, ::testing::ElementsAre(WorkerId{0}, WorkerId{2}));
   EXPECT_NEAR(to_seconds(stall.away.value()), 18, 0.2);
@@ -91,14 +91,14 @@ TEST(Stalls, AStepThatIsLongForEverybodyIsNone) {
   for (std::size_t w = 0; w < 3; ++w) {
     setup.cluster.speeds[w].slow = {{w == 1 ? 150.0 : 100.0, seconds(4), seconds(5)}};
   }
-  EXPECT_TRUE(run_exactly(setup).stats.split->stalls.empty());
+  EXPECT_TRUE(run_exactly(setup).stats.lockstep->stalls.empty());
 }
 
 TEST(Stalls, AWorkerThatHasBecomeSlowGetsASmallerPart) {
   lockstep::Setup setup = equal(3);
   setup.cluster.speeds[1].slow = {{5, seconds(4), seconds(1000)}};
   const Outcome outcome = run_exactly(setup);
-  EXPECT_LE(outcome.stats.split->stalls.size(), 2U);
+  EXPECT_LE(outcome.stats.lockstep->stalls.size(), 2U);
   EXPECT_EQ(outcome.shares[1], 2U);
 }
 
@@ -106,7 +106,7 @@ TEST(Stalls, ASlowLinkMakesTheRunWaitLonger) {
   const auto stalls = [](std::uint64_t bytes_per_second) {
     const lockstep::Setup setup =
         frozen(on_hosts(2, bytes_per_second), 1, milliseconds(900), seconds(10));
-    return run_exactly(setup).stats.split->stalls.size();
+    return run_exactly(setup).stats.lockstep->stalls.size();
   };
   EXPECT_EQ(stalls(1'000'000'000), 1U);
   EXPECT_EQ(stalls(1'000'000), 0U);
@@ -148,27 +148,27 @@ TEST(Stalls, ACodeLosesNoTimeUnlessTooManyAreLate) {
   const double calm = run_exactly(setup).seconds;
   const Outcome one = run_exactly(frozen(setup, 1, seconds(20)));
   EXPECT_LT(one.seconds, calm + 0.05);
-  EXPECT_EQ(one.stats.split->repeated_steps, 0U);
+  EXPECT_EQ(one.stats.lockstep->repeated_steps, 0U);
   EXPECT_GT(one.shares[1], 0U);
   const Outcome group = run_exactly(frozen(frozen(setup, 2, seconds(10)), 3, seconds(10)));
   EXPECT_LT(group.seconds, calm + 10.0 / 2 + 0.5);
-  EXPECT_EQ(group.stats.split->repeated_steps, 1U);
+  EXPECT_EQ(group.stats.lockstep->repeated_steps, 1U);
 }
 
 TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   lockstep::Setup setup = equal(3);
   setup.run.transport = core::Transport::Collective;
-  EXPECT_EQ(run_exactly(setup).stats.split->collective_exchanges, 240U);
+  EXPECT_EQ(run_exactly(setup).stats.lockstep->collective_exchanges, 240U);
   const Outcome stalled = run_exactly(frozen(setup, 1, seconds(2)));
-  EXPECT_EQ(stalled.stats.split->repeated_steps, 1U);
-  EXPECT_GT(stalled.stats.split->collective_exchanges, 200U);
+  EXPECT_EQ(stalled.stats.lockstep->repeated_steps, 1U);
+  EXPECT_GT(stalled.stats.lockstep->collective_exchanges, 200U);
   setup.collective_faults = {1, 100};
   setup.program.steps = 1200;   // Each failure doubles the pause.
   setup.program.exchanges = 2;  // The second one is pinned.
   const Outcome faulty = run_exactly(setup);
-  EXPECT_EQ(faulty.stats.split->repeated_steps, 0U);
-  EXPECT_GT(faulty.stats.split->collective_exchanges, 100U);
-  EXPECT_LT(faulty.stats.split->collective_exchanges, 2400U);
+  EXPECT_EQ(faulty.stats.lockstep->repeated_steps, 0U);
+  EXPECT_GT(faulty.stats.lockstep->collective_exchanges, 100U);
+  EXPECT_LT(faulty.stats.lockstep->collective_exchanges, 2400U);
 }
 
 // The run has its time budget.
@@ -184,13 +184,13 @@ TEST(Collectives, TheRunTrainsWhileAGroupFormsOrFailsTo) {
   const double at_once = run_exactly(forming_in({})).seconds;
   const Outcome slow = run_exactly(forming_in(seconds(4)));
   EXPECT_LT(slow.seconds, at_once + 0.5);
-  EXPECT_GT(slow.stats.split->collective_exchanges, 150U);
+  EXPECT_GT(slow.stats.lockstep->collective_exchanges, 150U);
   lockstep::Setup never = forming_in(seconds(1000));
   EXPECT_LT(run_exactly(never).seconds, at_once + 0.5);
   never.run.forces_sharing = true;  // Without a budget, the run waits for its first group.
   const Outcome forced = run_exactly(never);
   EXPECT_NEAR(forced.seconds, at_once + 30, 2);
-  EXPECT_EQ(forced.stats.split->collective_exchanges, 0U);
+  EXPECT_EQ(forced.stats.lockstep->collective_exchanges, 0U);
 }
 
 TEST(Collectives, OnlyALongStallCostsANewGroup) {
@@ -199,9 +199,9 @@ TEST(Collectives, OnlyALongStallCostsANewGroup) {
     setup = frozen(setup, 1, milliseconds(800), milliseconds(at));
   const Outcome brief = run_exactly(setup);
   EXPECT_EQ(brief.groups, 1U);
-  EXPECT_EQ(brief.stats.split->stalls.size(), 1U);
+  EXPECT_EQ(brief.stats.lockstep->stalls.size(), 1U);
   const Outcome longer = run_exactly(frozen(forming_in(seconds(4)), 1, seconds(6), seconds(9)));
-  EXPECT_EQ(longer.stats.split->stalls.size(), 1U);
+  EXPECT_EQ(longer.stats.lockstep->stalls.size(), 1U);
   EXPECT_EQ(longer.groups, 2U) << "the other two workers need no group of their own";
 }
 

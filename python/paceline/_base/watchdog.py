@@ -15,7 +15,7 @@ from paceline._base.environment import Settings, library
 T = TypeVar("T")
 
 _END = object()
-_LOADING = 1  # Value of protocol::Activity::Kind.
+_LOADING = 1  # Value of protocol::ScriptActivity::Kind.
 
 _mark: Callable[[int], int] = int  # It does nothing outside a worker's own process.
 

@@ -84,7 +84,7 @@ double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& wo
 }
 
 bool skips_last_audit(const Program& program, const Outcome& outcome) {
-  const core::AuditStats& audits = outcome.stats.split->audits;
+  const core::AuditStats& audits = outcome.stats.lockstep->audits;
   if (!audits.shared || !audits.doubt.empty()) return false;
   return audits.shared->count >
          std::max<std::uint64_t>(10, program.names_last_step ? 0 : program.steps / 5);

@@ -92,7 +92,7 @@ std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) c
   if (std::string wrong = check_alerts(outcome); !wrong.empty()) return wrong;
   // A step that has lost a part as garbage is a true difference.
   if (outcome.saved && must_be_exact() && !setup_.program.garbage &&
-      !outcome.stats.split->differences.empty())
+      !outcome.stats.lockstep->differences.empty())
     return "promise 14: the run does not call itself exact";
   const std::uint64_t trained =
       outcome.saved ? core::lockstep::count_of(outcome.saved->trained) : 0;
@@ -148,7 +148,7 @@ bool Promises::excuses_lost_training(const Outcome& outcome) const {
   // A worker that skips a step alone counts that step, although the others may never make it.
   if (setup_.program.skips_alone) return true;
   // The script may end before a straggler has merged its local steps. The run must then say so.
-  const auto& stats = outcome.stats.split;
+  const auto& stats = outcome.stats.lockstep;
   return ends_without_notice() && stats && !stats->stalls.empty() &&
          std::ranges::count(stats->differences, core::lockstep::kLostChange,
                             &core::Difference::kind) > 0;

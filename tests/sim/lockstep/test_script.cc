@@ -71,8 +71,8 @@ TestScript::TestScript(const Setup& setup, WorkerId id, std::uint64_t process_id
 }
 
 // Validation counts as idle, as if it ran on another machine.
-protocol::Activity TestScript::activity(Time now) const {
-  using Kind = protocol::Activity::Kind;
+protocol::ScriptActivity TestScript::activity(Time now) const {
+  using Kind = protocol::ScriptActivity::Kind;
   const bool is_loading = hangs() || state_ == &TestScript::load;
   const bool is_idle = hangs()      ? !program_.hang->is_busy
                        : is_loading ? !program_.is_slow_load_busy

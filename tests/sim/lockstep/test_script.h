@@ -39,7 +39,7 @@ class TestScript final : public Script {
              Learner& learner, Listener& listener, BufferPool& pool);
 
   // These play the runtime::Watchdog.
-  protocol::Activity activity(Time now) const;
+  protocol::ScriptActivity activity(Time now) const;
   bool hangs() const { return hung_since_.has_value(); }
   void rescue();
   bool has_ended() const { return has_ended_ && !has_failed_; }

@@ -234,7 +234,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       fail(audit_.see_send(pid, *send));
       if (auto* pong = std::get_if<protocol::Pong>(&send->message); pong && process.hang) {
         const auto lasted = static_cast<std::uint64_t>((world_.now() - process.hung_since).count());
-        pong->activity = {protocol::Activity::Kind::Loading, lasted, lasted, 1};
+        pong->activity = {protocol::ScriptActivity::Kind::Loading, lasted, lasted, 1};
       }
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
       fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));

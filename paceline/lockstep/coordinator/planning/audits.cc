@@ -26,7 +26,7 @@ bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
 }  // namespace
 
 Audits::Audits(RunState& run, const Job& job)
-    : run_(run), job_(job), judge_(job.script, *run.stats.split, job.situation.user) {}
+    : run_(run), job_(job), judge_(job.script, *run.stats.lockstep, job.situation.user) {}
 
 // ---- what the run learns ----
 
@@ -308,7 +308,7 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (merges(plan.mode) || !can_compare()) {
     // This whole step only times one machine, for the reported speed-up. A short run that merges
     // makes it only once, because the other workers do not help during it.
-    const bool is_timed = run_.stats.split->speedup && step < job_.script.phase.step + kShortRun;
+    const bool is_timed = run_.stats.lockstep->speedup && step < job_.script.phase.step + kShortRun;
     if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
     schedule_.pause(step + 1, run_.out.now(), from_seconds(seconds));
     return whole;

@@ -82,7 +82,7 @@ class Audits {
 
   RunState& run_;
   const Job& job_;
-  const AuditStats& stats_ = run_.stats.split->audits;
+  const AuditStats& stats_ = run_.stats.lockstep->audits;
   AuditSchedule schedule_;
   AuditJudge judge_;
   SkippedSteps skips_{run_.metrics};

@@ -80,7 +80,7 @@ void LowRank::warn_without_saving() {
 }
 
 void LowRank::advise(std::span<const Candidate> workers) {
-  const std::string& advice = run_.stats.split->advice;
+  const std::string& advice = run_.stats.lockstep->advice;
   if (!advice.empty() || std::ranges::none_of(workers, &Candidate::is_remote)) return;
   const double gain = situation_.float32_bytes / (situation_.float32_bytes - saved_bytes());
   const std::optional<double> step = seconds_alone(situation_, workers);

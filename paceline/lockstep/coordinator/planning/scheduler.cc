@@ -558,7 +558,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   if (is_stuck && obstacle) reason += cat(". ", *obstacle);
   run_.metrics.set_reason(std::move(reason));
   run_.metrics.advise_policy(is_stuck && !obstacle);
-  if (is_news) run_.out.log(Level::Info, run_.stats.split->reason);
+  if (is_news) run_.out.log(Level::Info, run_.stats.lockstep->reason);
 }
 
 }  // namespace paceline::core::lockstep

@@ -40,7 +40,7 @@ TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
     for (const WorkerId worker : run.roster.present())
       all.push_back(run.candidate(worker, job.situation.batch).value());
     fresh.adopt(Activity::Train, {.shares = {{kMain, 12}}}, all);
-    return run.stats.split->advises_policy;
+    return run.stats.lockstep->advises_policy;
   };
   EXPECT_FALSE(advises_policy());
   scheduler.take(kMain, {.effect = Multiple, .number = 12});
@@ -50,7 +50,7 @@ TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
   run.progress.set_rule({12, protocol::AuditResult::Differs});
   scheduler.take(kMain, {.effect = NoServers, .text = "Accumulate"});
   EXPECT_FALSE(advises_policy());
-  EXPECT_TRUE(run.stats.split->reason.ends_with("cannot be divided. Accumulate"));
+  EXPECT_TRUE(run.stats.lockstep->reason.ends_with("cannot be divided. Accumulate"));
 }
 
 TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
@@ -86,7 +86,7 @@ TEST_F(SchedulerTest, ABackgroundAuditMayUseTheWorkersOfTheLastPlan) {
   }
   EXPECT_EQ(own.propose({best, kMain}).value().plan.value().workers(), std::vector{kMain});
   EXPECT_TRUE(own.audits().is_background());
-  EXPECT_EQ(run.stats.split->audits.doubt, "");
+  EXPECT_EQ(run.stats.lockstep->audits.doubt, "");
 }
 
 }  // namespace paceline::core::lockstep::scheduler_test

@@ -25,7 +25,7 @@ std::string list_some(std::vector<std::string> texts) {
 
 SkippedSteps::SkippedSteps(Metrics& metrics)
     : metrics_(metrics),
-      has_older_doubt_(std::ranges::any_of(metrics.stats().split->unchecked, is_about_skips)) {}
+      has_older_doubt_(std::ranges::any_of(metrics.stats().lockstep->unchecked, is_about_skips)) {}
 
 bool SkippedSteps::take(WorkerId worker, const protocol::Finding& finding) {
   has_sign_of_count_ |=

@@ -28,7 +28,7 @@ TEST_F(Skipping, EachWorkerNeedsAnAuditAfterItsLastSkip) {
   skips.note_agreement(kThird);
   skip(kThird, "skipped step 2");  // on a new link
   ASSERT_EQ(verdict(), "similar");
-  EXPECT_TRUE(run.stats.split->differences[0].text.starts_with(
+  EXPECT_TRUE(run.stats.lockstep->differences[0].text.starts_with(
       "worker 1 has skipped step 1; worker 2 has skipped step 2."));
   skip(kThird, "skipped steps 2, 4");
   EXPECT_EQ(verdict(), "unchecked");
@@ -45,7 +45,7 @@ TEST_F(Skipping, DividedIterationsRaiseADoubtOnlyWithAChangingLoss) {
   skips.take(kMain, {protocol::Finding::Effect::Difference, "loop_iterations"});
   EXPECT_EQ(verdict(), "similar");
   skips.note_changing_loss();
-  EXPECT_EQ(run.stats.split->unchecked.at(0).kind, "own_count");
+  EXPECT_EQ(run.stats.lockstep->unchecked.at(0).kind, "own_count");
 }
 
 TEST_F(Skipping, ALaterPhaseKeepsAnOlderDoubt) {

@@ -64,7 +64,7 @@ class Speedometer {
 
   const Progress& progress_;
   Metrics& metrics_;
-  RunTimes earlier_ = metrics_.stats().split->times;
+  RunTimes earlier_ = metrics_.stats().lockstep->times;
   std::map<WorkerId, Script> scripts_;
   WorkerId main_{};
   WorkerId fastest_{};

@@ -26,14 +26,15 @@ double speedup_after(const std::optional<RunStats>& inherited) {
   const Candidate workers[] = {{.time = sync::StepTime{0, 1}}};
   speedometer.take({0}, {0}, {}, {.alone = {1, kSecond}}, seconds(70));
   speedometer.update({.batch = {.samples = 1}}, workers, {});
-  return metrics.stats().split->speedup.value();
+  return metrics.stats().lockstep->speedup.value();
 }
 
 TEST(Speedometer, ANewLeaderCountsNoBatchWithoutItsTime) {
   EXPECT_NEAR(speedup_after(std::nullopt), 1, 1e-3);
-  EXPECT_NEAR(speedup_after(RunStats{.now = seconds(10), .split = LockstepStats{}}), 1, 1e-3);
+  EXPECT_NEAR(speedup_after(RunStats{.now = seconds(10), .lockstep = LockstepStats{}}), 1, 1e-3);
   const LockstepStats twice_as_fast{.times = {.steps = 10, .alone = 5}};
-  EXPECT_NEAR(speedup_after(RunStats{.started = seconds(10), .split = twice_as_fast}), 0.75, 1e-3);
+  EXPECT_NEAR(speedup_after(RunStats{.started = seconds(10), .lockstep = twice_as_fast}), 0.75,
+              1e-3);
 }
 
 // The main one of two equal workers. A batch has 8 samples, joining takes 2 s, and each step 1 s.
@@ -69,7 +70,7 @@ struct TimedRun : ::testing::Test {
   Outbox out;
   Metrics metrics{{}, out};
   const RunStats& stats = metrics.stats();
-  const RunTimes& times = stats.split->times;
+  const RunTimes& times = stats.lockstep->times;
   Progress progress{metrics, {}};
   Speedometer speedometer{progress, metrics};
   Stopwatch stopwatch{{.units = 8}};
@@ -81,12 +82,12 @@ struct TimedRun : ::testing::Test {
 TEST_F(TimedRun, OneWholeStepCountsForAllAndTheRunLastsUntilTheLoopReturns) {
   train(8, 0.9);
   train(4, 0.3, 8);
-  EXPECT_FALSE(stats.split->speedup);
+  EXPECT_FALSE(stats.lockstep->speedup);
   train(8, 0.5);
   stopwatch.end_lap(now += seconds(3));
   now += seconds(60);
   report(true);
-  EXPECT_NEAR(stats.split->speedup.value(), (0.9 + 9 * 0.5) / (2 + 10 + 3), 1e-6);
+  EXPECT_NEAR(stats.lockstep->speedup.value(), (0.9 + 9 * 0.5) / (2 + 10 + 3), 1e-6);
   EXPECT_NEAR(times.alone / times.ideal, 2, 1e-6);
   EXPECT_NEAR(times.exchange, 3, 1e-6);
   EXPECT_NEAR(times.script, 8 * 0.05, 1e-6);
@@ -95,7 +96,7 @@ TEST_F(TimedRun, OneWholeStepCountsForAllAndTheRunLastsUntilTheLoopReturns) {
 TEST_F(TimedRun, ValidationCountsOnceAndAStepWithoutPartsHasNoSideWork) {
   train(4, 0.1, 3);
   train(8, 0.2 + 0.7);
-  EXPECT_FALSE(stats.split->speedup);
+  EXPECT_FALSE(stats.lockstep->speedup);
   train(0, 0.1);
   train(0, 1);
   train(4, 0.1 + 0.7);

@@ -65,7 +65,7 @@ void Findings::judge(const protocol::Position& position) {
     if (has_merged_)
       metrics_.add_difference(
           {kMerged, "the workers have made steps of their own, and merged their models"});
-    if (std::ranges::all_of(metrics_.stats().split->differences, is_statistical))
+    if (std::ranges::all_of(metrics_.stats().lockstep->differences, is_statistical))
       metrics_.add_difference(
           {kIncomplete, "a step lacked the part of a worker, and could not be repeated"});
   }

@@ -20,9 +20,9 @@ Metrics::Metrics(const RunHistory& history, Outbox& out)
   stats_.checkpoints.newest = history.resume ? history.resume->samples : 0;
   stats_.checkpoints.awaits_beyond.reset();
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
-  if (!stats_.split) {
-    stats_.split.emplace();
-    if (history.resume) inherit_reasons(*history.resume, *stats_.split);
+  if (!stats_.lockstep) {
+    stats_.lockstep.emplace();
+    if (history.resume) inherit_reasons(*history.resume, *stats_.lockstep);
   }
   if (history.term == 0 && history.resume) {
     stats_.start = history.resume->start;
@@ -31,9 +31,9 @@ Metrics::Metrics(const RunHistory& history, Outbox& out)
 }
 
 void Metrics::begin_phase(const protocol::Enroll& script) {
-  stats_.split->units = script.units;
-  const bool is_uniform = script.phase.training == 0 || stats_.split->samples == script.samples;
-  stats_.split->samples = is_uniform ? script.samples : 0;
+  stats_.lockstep->units = script.units;
+  const bool is_uniform = script.phase.training == 0 || stats_.lockstep->samples == script.samples;
+  stats_.lockstep->samples = is_uniform ? script.samples : 0;
   stats_.model.parameter_count = model_bytes_of(script) / sizeof(float);
   stats_.samples.budget = script.last_step;
   stats_.start = start_of(script).dump();
@@ -41,10 +41,10 @@ void Metrics::begin_phase(const protocol::Enroll& script) {
 
 // The next audit covers only its own phase, so the doubts of this one become final.
 void Metrics::end_phase() {
-  LockstepStats& split = *stats_.split;
-  split.unchecked = assess(stats_).unchecked;
-  split.audits = {split.audits.passed, split.audits.failed};
-  split.has_sliced = false;
+  LockstepStats& lockstep = *stats_.lockstep;
+  lockstep.unchecked = assess(stats_).unchecked;
+  lockstep.audits = {lockstep.audits.passed, lockstep.audits.failed};
+  lockstep.has_sliced = false;
 }
 
 void Metrics::begin_training(Time started, Time advanced, std::uint64_t earlier_batches) {
@@ -62,14 +62,14 @@ void Metrics::set_position(std::uint64_t step, std::uint64_t batches) {
 }
 
 void Metrics::set_times(const RunTimes& times, std::optional<double> speedup) {
-  stats_.split->times = times;
-  stats_.split->speedup = speedup;
+  stats_.lockstep->times = times;
+  stats_.lockstep->speedup = speedup;
 }
 
 void Metrics::count_audit(protocol::AuditResult audit_result, const std::string& doubt,
                           double limit) {
   using enum protocol::AuditResult;
-  AuditStats& audits = stats_.split->audits;
+  AuditStats& audits = stats_.lockstep->audits;
   if (!doubt.empty() || audit_result > Undecided) audits.doubt = doubt;
   if (audit_result > Undecided && doubt.empty()) audits.shared.reset();
   audits.tolerance = std::max(audits.tolerance, limit);
@@ -83,7 +83,7 @@ void Metrics::set_phase(Phase phase, std::string failure) {
 }
 
 void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code) {
-  stats_.split->code = std::move(code);
+  stats_.lockstep->code = std::move(code);
   for (const Candidate& worker : candidates) {
     const bool is_in = plan.shares.contains(worker.id);
     set_state(worker.id, is_in ? State::Computing : State::SitsOut);
@@ -104,14 +104,14 @@ void Metrics::count_checkpoint(const Saved& saved, bool is_final) {
 
 void Metrics::write_line() {
   const double seconds = to_seconds(out_.now() - stats_.started);
-  const LockstepStats& split = *stats_.split;
+  const LockstepStats& lockstep = *stats_.lockstep;
   nlohmann::ordered_json line{{"seconds", seconds},
                               {"version", stats_.version},
                               {"samples", nullptr},
                               {"batches", stats_.samples.applied},
                               {"speedup", nullptr}};
-  if (split.samples > 0) line["samples"] = stats_.samples.applied * split.samples;
-  if (split.speedup) line["speedup"] = *split.speedup;
+  if (lockstep.samples > 0) line["samples"] = stats_.samples.applied * lockstep.samples;
+  if (lockstep.speedup) line["speedup"] = *lockstep.speedup;
   for (const WorkerStats& worker : stats_.workers) {
     line["steps"].push_back(worker.steps);
     line["shares"].push_back(worker.share);
@@ -148,14 +148,14 @@ void Metrics::begin_stall(const Stall& stall) {
   own.share = 0;
   ++own.late.stalls;
   own.late.cost += stall.cost;
-  std::vector<Stall>& stalls = stats_.split->stalls;
+  std::vector<Stall>& stalls = stats_.lockstep->stalls;
   if (stalls.size() >= kMaxStalls) stalls.erase(stalls.begin());
   stalls.push_back(stall);
 }
 
 void Metrics::end_stall(WorkerId worker, Duration away) {
   of(worker).late.away += away;
-  for (Stall& stall : stats_.split->stalls) {
+  for (Stall& stall : stats_.lockstep->stalls) {
     if (stall.worker == worker && !stall.away) stall.away = away;
   }
 }

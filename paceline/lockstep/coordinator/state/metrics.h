@@ -25,16 +25,16 @@ class Metrics {
   void set_time(Time now) { stats_.now = now; }
   void begin_training(Time started, Time advanced, std::uint64_t earlier_batches);
   void set_position(std::uint64_t step, std::uint64_t batches);
-  void set_backlog(std::uint64_t positions) { stats_.split->backlog = positions; }
+  void set_backlog(std::uint64_t positions) { stats_.lockstep->backlog = positions; }
   void count_lost(std::uint64_t batches) { stats_.samples.again.worker += batches; }
-  void set_repeats(std::uint64_t steps) { stats_.split->repeated_steps = steps; }
+  void set_repeats(std::uint64_t steps) { stats_.lockstep->repeated_steps = steps; }
   void set_times(const RunTimes& times, std::optional<double> speedup);
-  void set_mode(protocol::Mode mode) { stats_.split->mode = mode; }
+  void set_mode(protocol::Mode mode) { stats_.lockstep->mode = mode; }
   void set_phase(Phase phase, std::string failure = {});
   void set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code);
-  void set_reason(std::string reason) { stats_.split->reason = std::move(reason); }
-  void set_advice(std::string advice) { stats_.split->advice = std::move(advice); }
-  void advise_policy(bool helps) { stats_.split->advises_policy = helps; }
+  void set_reason(std::string reason) { stats_.lockstep->reason = std::move(reason); }
+  void set_advice(std::string advice) { stats_.lockstep->advice = std::move(advice); }
+  void advise_policy(bool helps) { stats_.lockstep->advises_policy = helps; }
   void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
   void set_layers(std::vector<LayerStats> layers) { stats_.model.layers = std::move(layers); }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
@@ -46,21 +46,23 @@ class Metrics {
   void write_line();  // Adds a line to metrics.jsonl.
 
   // ---- the verdict
-  void set_rule(protocol::PartRule rule) { stats_.split->rule = rule; }
-  void set_shared(protocol::Range steps) { stats_.split->audits.shared = steps; }
-  void note_sliced() { stats_.split->has_sliced = true; }
-  void set_doubt(std::string doubt) { stats_.split->audits.doubt = std::move(doubt); }
+  void set_rule(protocol::PartRule rule) { stats_.lockstep->rule = rule; }
+  void set_shared(protocol::Range steps) { stats_.lockstep->audits.shared = steps; }
+  void note_sliced() { stats_.lockstep->has_sliced = true; }
+  void set_doubt(std::string doubt) { stats_.lockstep->audits.doubt = std::move(doubt); }
   void count_audit(protocol::AuditResult audit_result, const std::string& doubt, double limit);
-  void add_unchecked(Difference why) { add_reason(stats_.split->unchecked, std::move(why)); }
-  void add_difference(Difference why) { add_reason(stats_.split->differences, std::move(why)); }
-  void drop_differences(const auto& is_over) { std::erase_if(stats_.split->differences, is_over); }
-  void drop_unchecked(const auto& is_over) { std::erase_if(stats_.split->unchecked, is_over); }
+  void add_unchecked(Difference why) { add_reason(stats_.lockstep->unchecked, std::move(why)); }
+  void add_difference(Difference why) { add_reason(stats_.lockstep->differences, std::move(why)); }
+  void drop_differences(const auto& is_over) {
+    std::erase_if(stats_.lockstep->differences, is_over);
+  }
+  void drop_unchecked(const auto& is_over) { std::erase_if(stats_.lockstep->unchecked, is_over); }
 
   // ---- exchanges
   void count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes);
   void count_pull(std::uint64_t bytes) { stats_.bytes.pulled += bytes; }
   void count_commit(std::uint32_t workers) { stats_.pushes.applied += workers; }
-  void count_collective() { ++stats_.split->collective_exchanges; }
+  void count_collective() { ++stats_.lockstep->collective_exchanges; }
 
   // ---- workers
   void resize(std::size_t ranks) { stats_.workers.resize(ranks); }

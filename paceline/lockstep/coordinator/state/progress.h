@@ -63,14 +63,14 @@ class Progress {
   std::uint64_t round_;  // Number of the newest round. It is unique among all coordinators.
   bool has_begun_ = false;
   std::uint64_t reached_;  // `batches_`, or until the first move those of an earlier coordinator.
-  std::uint64_t units_ = metrics_.stats().split->units;
+  std::uint64_t units_ = metrics_.stats().lockstep->units;
   std::uint64_t step_ = metrics_.stats().version;
   std::uint64_t batches_ = metrics_.stats().samples.applied;
   std::uint64_t first_batch_ = metrics_.stats().samples.before;
-  std::uint64_t backlog_ = metrics_.stats().split->backlog;
-  std::uint64_t repeats_ = metrics_.stats().split->repeated_steps;
-  protocol::PartRule rule_ = metrics_.stats().split->rule;
-  protocol::Mode mode_ = metrics_.stats().split->mode;
+  std::uint64_t backlog_ = metrics_.stats().lockstep->backlog;
+  std::uint64_t repeats_ = metrics_.stats().lockstep->repeated_steps;
+  protocol::PartRule rule_ = metrics_.stats().lockstep->rule;
+  protocol::Mode mode_ = metrics_.stats().lockstep->mode;
   Time started_ = metrics_.stats().started;
   Time advanced_ = metrics_.stats().last_applied;
   std::optional<Time> inherited_at_;
