@@ -2,6 +2,7 @@
 
 import ast
 import ctypes
+import inspect
 import json
 import re
 import subprocess
@@ -55,6 +56,20 @@ def test_records_have_the_same_fields_and_types(interface):
     for name, example in interface["records"].items():
         hints = typing.get_type_hints(getattr(backend, name, None) or getattr(group, name))
         assert {key: json_type(hint) for key, hint in hints.items()} == {key: type(value) for key, value in example.items()}, name
+
+
+def test_each_field_of_an_assignment_reaches_python():
+    """An assignment is no record, because Python turns some of its fields into callbacks."""
+
+    def names_in(path, first_line, pattern):
+        body = (ROOT / "paceline" / path).read_text().split(first_line)[1].split("\n}")[0]
+        return set(re.findall(pattern, re.sub(r"//.*", "", body)))
+
+    fields = names_in("lockstep/worker/script_state.h", "struct Assignment {", r"(\w+)(?: = .*)?;")
+    sent = names_in("python_bridge/lockstep.cc", "std::string assignment_json(", r'{"(\w+)",')
+    assert fields - sent == {"cost"}, "only the C++ worker needs the cost"
+    source = inspect.getsource(lockstep.LockstepBackend.next) + inspect.getsource(lockstep.LockstepBackend._pause)
+    assert set(re.findall(r'(?:fields|position|sketch)\["(\w+)"\]', source)) == sent
 
 
 def test_structs_have_the_same_layout(interface):
