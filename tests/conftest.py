@@ -412,6 +412,26 @@ def pytest_collection_modifyitems(config, items):
         items[:] = [item for item in items if "hosts" not in item.fixturenames]
 
 
+def describe_run(folder):
+    """Returns the reasons for a run's verdict, and the end of its coordinator's log."""
+    lines = []
+    with contextlib.suppress(OSError, ValueError):  # The run may not have ended, and some tests damage its files.
+        lines += (folder / "logs/coordinator-0.log").read_text().splitlines()[-25:]
+        summary = json.loads((folder / "summary.json").read_text())
+        lines += [f"{key}: {summary[key]}" for key in ("steps", "audits", "verdict", "differences", "unchecked") if key in summary]
+    return "\n".join(lines)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds a failed test's last runs to its report, because CI keeps no folders."""
+    report = yield
+    if report.failed and report.when == "call" and (base := getattr(item, "funcargs", {}).get("tmp_path")):
+        runs = sorted(pathlib.Path(folder).parent for folder, _, files in os.walk(base) if "coordinator-0.log" in files)
+        report.sections += [(f"run {run.relative_to(base)}", describe_run(run)) for run in runs[-3:]]
+    return report
+
+
 def pytest_terminal_summary(terminalreporter):
     if not is_permitted():
         terminalreporter.line("The tests of several hosts could not run. They need root or user namespaces.", yellow=True)
