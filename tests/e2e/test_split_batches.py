@@ -190,6 +190,14 @@ def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
 
 
 @pytest.mark.full
+def test_a_load_peak_does_not_drive_the_main_worker_out_of_a_forced_split(tmp_path):
+    """Only the main script validates. If it sat out the start of an epoch, the other worker would have to guess the shuffle."""
+    script = "import time" + with_check("time.sleep(0.25 * (paceline.is_main() and epoch == 0))")
+    _, summary, _ = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20)
+    assert summary["exact"]
+
+
+@pytest.mark.full
 def test_a_script_that_fails_on_a_part_hears_of_whole_batches(tmp_path):
     (tmp_path / "train.py").write_text(with_check("assert paceline.steps() < 20 or len(inputs) in (32, 22)"))
     options = ["-n", 2, "--split-batches", "on", "--step-floor-ms", 20, *FORCE_SHARING, "--set", "cluster.restarts=0"]
