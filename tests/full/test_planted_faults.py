@@ -64,9 +64,9 @@ FAULTS = {"term": "sliced_loss", "statistic": "sliced_loss", "rare_class": "slic
 LOOPS = ["plain", "trainer"]
 
 
-def run(folder, *words, floors="100"):
-    (folder / "train.py").write_text(SCRIPT)
-    done = run_script("train.py", *words, options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", floors, *NO_TAKEOVER], cwd=folder)
+def run(folder, *words, floors="100", script=SCRIPT, options=NO_TAKEOVER):
+    (folder / "train.py").write_text(script)
+    done = run_script("train.py", *words, options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", floors, *options], cwd=folder)
     assert done.returncode == 0, done.stderr
     return json.loads((folder / "runs/latest/summary.json").read_text()), done.stderr
 
@@ -110,3 +110,43 @@ def test_a_control_passes_all_audits(tmp_path, monkeypatch, loss, noise, loop):
     assert summary["verdict"] == ("same" if noise == "none" else "similar")
     if noise == "none":
         assert_weights_alone(tmp_path, monkeypatch, loop, loss, "1", noise)
+
+
+# Worker 1 stands still from step FIRST until the main worker has begun step LAST, so only a takeover lets the run go on.
+STALL = """
+import pathlib, time
+
+def stall(*_):
+    state["step"] = paceline.steps() + 1
+    if paceline.is_main() and state["step"] >= LAST:
+        pathlib.Path("over").touch()
+    while paceline.rank() == 1 and model.training and state["step"] >= FIRST and not pathlib.Path("over").exists():
+        time.sleep(0.02)
+
+model.register_forward_pre_hook(stall)
+"""
+STALLS = {"brief": (30, 34), "lasting": (30, 60), "final": (55, 60)}  # A plain loop is in its last audit at step 55.
+
+
+def run_with_takeover(folder, stall, *words):
+    """The loop counts nothing itself. Otherwise each takeover would give a doubt, and hide a fault that the audits have missed."""
+    script = SCRIPT.replace("optimizer, loader)", "optimizer, loader, depends_on_iteration_count=False)")
+    script = script.replace('if loop == "plain":', f'FIRST, LAST = {STALLS[stall]}{STALL}if loop == "plain":')
+    summary, _ = run(folder, *words, script=script, options=[])
+    assert 1 in [late["rank"] for late in summary["stalls"]]
+    return summary, {reason["kind"] for reason in summary["differences"] + summary["unchecked"]}
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize("stall", STALLS)
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_takeover_hides_no_fault(tmp_path, fault, stall, loop):
+    summary, kinds = run_with_takeover(tmp_path, stall, loop, fault, "20", "none")
+    assert summary["verdict"] in ("unchecked", "different") and kinds & {"slicing", FAULTS[fault]}
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+def test_a_control_stays_the_same_after_a_takeover(tmp_path, monkeypatch, loop):
+    summary, _ = run_with_takeover(tmp_path, "brief", loop, "usual", "1", "none")
+    assert summary["verdict"] == "same"
+    assert_weights_alone(tmp_path, monkeypatch, loop, "usual", "1", "none")

@@ -14,6 +14,7 @@ constexpr std::uint64_t kSoon = 30;       // steps
 constexpr std::uint64_t kShortRun = 100;  // steps
 constexpr const char* kCannotAudit = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kOftenLate = "its workers were late again and again";
+constexpr const char* kLateAtEnd = "a late worker has missed the last audit";
 constexpr const char* kTooSlow = "its other workers have become too slow";
 constexpr const char* kTooLarge = "no worker can compute a whole batch at once";
 
@@ -22,6 +23,13 @@ bool holds_batch(const protocol::Enroll& script) {
 }
 
 bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
+
+// Whether a takeover has ended the sharing before an audit could cover the last shared steps.
+bool is_cut_off(const LockstepStats& stats, const AuditSchedule& schedule) {
+  const std::optional<protocol::Range>& shared = stats.audits.shared;
+  return shared && !schedule.covers(shared->begin + shared->count) && !stats.stalls.empty() &&
+         stats.stalls.back().step >= shared->begin;
+}
 
 }  // namespace
 
@@ -321,7 +329,14 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
 }
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
-  if (!shares_steps(job_.plan) || end <= begin) return;
+  if (end <= begin) return;
+  if (!shares_steps(job_.plan)) {
+    // The run does not wait for the late worker. If it returns, its next audit ends the doubt.
+    const bool is_missed = can_compare() && !job_.situation.user.merges && is_near_end(end - 1);
+    if (is_missed && stats_.doubt.empty() && is_cut_off(*run_.stats.lockstep, schedule_))
+      run_.metrics.set_doubt(judge_.give_up(kLateAtEnd).doubt);
+    return;
+  }
   schedule_.note_shared(job_.plan.workers());
   if (stats_.shared) begin = std::min(begin, stats_.shared->begin);
   run_.metrics.set_shared({begin, end - begin});
