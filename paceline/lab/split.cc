@@ -284,6 +284,7 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptio
   sim::lockstep::Workload workload = workload_of(scenario, batches, floats);
   workload.run.merges = split.merges;
   workload.run.merge_steps = split.merge_steps;
+  if (split.merges && !split.merge_steps) workload.run.compression = Compression::Sparse;
   workload.run.forces_sharing = split.forces_sharing;
   workload.run.takes_over = split.takes_over;
   workload.run.code = split.code;
