@@ -433,7 +433,9 @@ Status check_merge(const RunSpec& config) {
   const auto excludes = [&](const char* option, const char* key) {
     return wrong(cat(option, " allows no merges"),
                  cat("leave out ", option, ", or --merge",
-                     config.run.resume.empty() ? "" : ". A resumed run keeps its earlier options"),
+                     config.run.resume.empty() ? ""
+                                               : ". A resumed run keeps its earlier options, and "
+                                                 "--set sync.merge=false ends its merges"),
                  key);
   };
   if (given.exact) return excludes("--exact", "sync.exact");
