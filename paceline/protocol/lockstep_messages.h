@@ -260,6 +260,13 @@ struct Calibrate {
   bool operator==(const Calibrate&) const = default;
 };
 
+// A worker has computed a task of Calibrate.
+struct Calibrated {
+  std::uint32_t task = 0;
+  std::uint64_t nanoseconds = 0;  // 0 if the batch was too short for the task.
+  bool operator==(const Calibrated&) const = default;
+};
+
 // The coordinator tells the main worker that the plan leaves it out. Its script may still run its
 // loop on dummy batches while the others wait. With the rule, it can make these batches small.
 struct SitOut {
@@ -270,7 +277,7 @@ struct SitOut {
 // A projection has this number of floats for each group of tensors.
 inline constexpr std::size_t kProjectionColumns = 8;
 
-// A worker has computed a task. A task of Calibrate belongs to no audit, and yields only a time.
+// A worker has computed a task of an Audit.
 struct Projection {
   struct Entry {
     double weight = 0;  // As in Bucket.

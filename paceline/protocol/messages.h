@@ -19,7 +19,7 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 40;
+inline constexpr std::uint32_t kProtocolVersion = 41;
 
 // A message's position in this list, from 1, is its type number on the wire.
 using MessageVariant =
@@ -32,7 +32,7 @@ using MessageVariant =
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
                  BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket,
                  ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed,
-                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut>;
+                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -74,6 +74,7 @@ json functions() {
   PACELINE_FUNCTION(paceline_lockstep_end_lap);
   PACELINE_FUNCTION(paceline_lockstep_finding);
   PACELINE_FUNCTION(paceline_lockstep_projection);
+  PACELINE_FUNCTION(paceline_lockstep_calibrated);
   PACELINE_FUNCTION(paceline_lockstep_vote);
   PACELINE_FUNCTION(paceline_lockstep_tally);
   PACELINE_FUNCTION(paceline_lockstep_high_rank);

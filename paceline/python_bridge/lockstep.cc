@@ -202,15 +202,17 @@ class SharedWorker {
     use([&](Worker& worker) { worker.loop().end_lap(seconds, from_seconds(age)); });
   }
 
-  // No dry run sleeps for the floor, but its time must predict that of a step.
-  void send(protocol::Projection projection) PACELINE_EXCLUDES(mutex_) {
+  // Sends a Projection or a Calibrated. No task sleeps for the floor, but its time must predict
+  // that of a step.
+  template <typename Answer>
+  void answer_task(Answer answer) PACELINE_EXCLUDES(mutex_) {
     use([&](Worker& worker) {
       const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;
       for (const protocol::Audit::Task& task : worker.script().assignment.audit.tasks) {
-        if (task.index == projection.task)
-          projection.nanoseconds = std::max(projection.nanoseconds, of_one * task.range.count);
+        if (task.index == answer.task)
+          answer.nanoseconds = std::max(answer.nanoseconds, of_one * task.range.count);
       }
-      worker.link().send(std::move(projection));
+      worker.link().send(std::move(answer));
     });
   }
 
@@ -596,7 +598,11 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
 }
 
 void paceline_lockstep_projection(const char* fields) {
-  shared->send(paceline::script::record_of<paceline::protocol::Projection>(fields));
+  shared->answer_task(paceline::script::record_of<paceline::protocol::Projection>(fields));
+}
+
+void paceline_lockstep_calibrated(std::uint32_t task, std::uint64_t nanoseconds) {
+  shared->answer_task(paceline::protocol::Calibrated{task, nanoseconds});
 }
 
 void paceline_lockstep_high_rank(std::uint32_t tensor) {

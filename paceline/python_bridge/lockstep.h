@@ -78,6 +78,7 @@ void paceline_lockstep_finding(int effect, const char* kind, const char* text,
                                std::uint64_t number);
 // Takes the fields of a protocol::Projection as JSON, with null for a number that is not finite.
 void paceline_lockstep_projection(const char* fields);
+void paceline_lockstep_calibrated(std::uint32_t task, std::uint64_t nanoseconds);
 // A protocol::Vote and a protocol::Tally, as JSON (records.h).
 void paceline_lockstep_vote(const char* vote);
 const char* paceline_lockstep_tally();

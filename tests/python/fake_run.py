@@ -209,10 +209,11 @@ class FakeBackend:
             return [(0, [0, 1, 2])]
         return [(0, [1]), (0, [2]), (1, [0])] if self.run.audit else []
 
+    def send_calibrated(self, task, nanoseconds):
+        self.run.calibrated.append(nanoseconds)
+
     def send_projection(self, projection):
         run = self.run
-        if not projection.audit:
-            return run.calibrated.append(projection.nanoseconds)
         run.projections[projection.task] = projection
         if len(run.projections) == len(self.tasks):
             run.rule = run.rule._replace(audit_result=judge(*map(run.projections.get, range(len(self.tasks)))))

@@ -321,6 +321,9 @@ class LockstepBackend:
         fields = vars(projection) | {"entries": [entry._asdict() for entry in projection.entries]}
         self._library.paceline_lockstep_projection(json.dumps(fields, allow_nan=False).encode())
 
+    def send_calibrated(self, task: int, nanoseconds: int) -> None:
+        self._library.paceline_lockstep_calibrated(task, nanoseconds)
+
     def send_costs(self, step: int, costs: Sequence[float]) -> None:
         self._library.paceline_lockstep_costs(step, (c_float * len(costs))(*costs), len(costs))
 

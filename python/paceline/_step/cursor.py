@@ -455,6 +455,7 @@ class Cursor:
         for task in audit.tasks:
             if iterations := self._reading_iterations(task, batches):
                 return dataclasses.replace(window, kind=Kind.READING, iterations=iterations, task=task)
+            self._decline(task, Kind.READING)
         return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
 
     def _take_idle_order(self, pause: Pause) -> None:
@@ -493,9 +494,19 @@ class Cursor:
             if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
                 window = Window(kind, 0, 0, 0, iterations, rule=self.rule, audit=audit, task=task, audited_batches=len(batches))
                 self.audited.dry_runs.append(window)
+            else:
+                self._decline(task, kind)
+
+    def _decline(self, task: AuditTask, kind: Kind) -> None:
+        """Gives an empty answer to a task that does not fit the batch."""
+        assert self._backend.replicates
+        if kind is Kind.CALIBRATION:
+            self._backend.send_calibrated(task.number, 0)
+        else:
+            self._backend.send_projection(Projection(self.audited.number, task.number))
 
     def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
-        """Returns the iterations of a task, in a step that has these batches. A task that does not fit gets an empty projection."""
+        """Returns the iterations of a task, in a step that has these batches. A task that does not fit has none."""
         span, audited, division = [task.begin, task.end], self._audited_batches(), self._setup.division
         if audited and division.batch_size:  # A small audit must not shrink with a short window.
             samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
@@ -507,8 +518,6 @@ class Cursor:
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
         shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
         if len(shapes) > 1 or not any(one.weight for one in iterations):
-            assert self._backend.replicates
-            self._backend.send_projection(Projection(self.audited.number, task.number))
             return []
         return self._pad_with_dummies(self._cut(iterations), len(batches))
 

@@ -211,25 +211,30 @@ Duration TestScript::begin_readings() {
         warm_up() + (audit.number == 0 ? from_seconds(pass) + compile(range.count)
                                        : from_seconds(pass * program_.effort.reading));
     total += took;
+    const auto nanoseconds = static_cast<std::uint64_t>(took.count());
+    if (audit.number == 0) {
+      answers_.emplace_back(protocol::Calibrated{index, nanoseconds});
+      continue;
+    }
     const float rounded = audited_.second * (1 + program_.rounding * (dither > 0 ? 2 : 1 / size));
-    projections_.push_back({.audit = audit.number,
-                            .task = index,
-                            .entries = {{size, {rounded / (differs ? size : 1)}}},
-                            .tolerance = 1e-4,
-                            .nanoseconds = static_cast<std::uint64_t>(took.count()),
-                            .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
+    answers_.emplace_back(
+        protocol::Projection{.audit = audit.number,
+                             .task = index,
+                             .entries = {{size, {rounded / (differs ? size : 1)}}},
+                             .tolerance = 1e-4,
+                             .nanoseconds = nanoseconds,
+                             .roundoff = program_.rounding > 0 ? 1.0 / 256 : 0});
   }
   return total;
 }
 
-void TestScript::send_projections() {
-  for (const protocol::Projection& projection : std::exchange(projections_, {}))
-    worker_.link().send(projection);
+void TestScript::send_answers() {
+  for (const protocol::Message& answer : std::exchange(answers_, {})) worker_.link().send(answer);
 }
 
 bool TestScript::end_audit() {
   listener_.note("has made its dry runs");
-  send_projections();
+  send_answers();
   return go(&TestScript::ask);
 }
 
@@ -414,7 +419,7 @@ void TestScript::update(double weight) {
 }
 
 bool TestScript::end_step() {
-  send_projections();
+  send_answers();
   Script::end_step();
   if (std::exchange(readings_, {}) > Duration{})  // The script alone would have made none.
     worker_.loop().end_lap(to_seconds(2 * options_.exchanges * half_), {});

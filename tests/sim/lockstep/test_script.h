@@ -75,7 +75,7 @@ class TestScript final : public Script {
   Duration warm_up();
   Duration evaluation() const;
   void send_costs();
-  void send_projections();
+  void send_answers();
   std::uint64_t sync_step() const;
   bool after_validation(State next);
   bool take_assignment();
@@ -96,7 +96,7 @@ class TestScript final : public Script {
   std::uint64_t validated_ = 0;              // Step of the last validation.
   Tallies tallies_;                          // Of the step.
   std::pair<std::uint64_t, float> audited_;  // An audit's number, and its projected weights.
-  std::vector<protocol::Projection> projections_;
+  std::vector<protocol::Message> answers_;   // To the tasks of an audit or a calibration.
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
   std::uint64_t group_ = 0;                   // The group that it has joined.

@@ -26,8 +26,8 @@ void DryRuns::calibrate(WorkerId member) {
   const std::uint64_t wanted = std::min(std::max(2 * small, batch.samples / 4), most);
   const std::uint64_t large = std::max(small, wanted - wanted % small);
   calibrated_.insert(member);
-  const std::vector<protocol::Audit::Task> tasks{{0, {0, small}}, {1, {0, large}}, {2, {0, small}}};
-  expect(member, {.tasks = tasks});
+  const Tasks tasks{{0, {0, small}}, {1, {0, large}}, {2, {0, small}}};
+  expect(member, std::nullopt, tasks);
   run_.out.send(worker_node(member), protocol::Calibrate{tasks, run_.progress.rule()});
   run_.out.log(Level::Info, cat("worker ", member, " warms up while the others train"));
   if (run_.stats_of(member).state != Metrics::State::SitsOut)
@@ -35,28 +35,39 @@ void DryRuns::calibrate(WorkerId member) {
 }
 
 void DryRuns::order(WorkerId member, protocol::Audit audit) {
-  expect(member, audit);
+  expect(member, audit.number, audit.tasks);
   run_.out.send(worker_node(member),
                 protocol::BackgroundAudit{std::move(audit), run_.progress.rule()});
 }
 
 // A plain loop spends one iteration on each task, so it is aligned that many steps later. Under a
 // framework, dry runs add no iterations, so the worker can join after the next step.
-void DryRuns::expect(WorkerId member, const protocol::Audit& audit) {
+void DryRuns::expect(WorkerId member, std::optional<std::uint64_t> audit, const Tasks& tasks) {
   const std::uint64_t step = run_.roster.at(member).report->position.step;
   Order& last = orders_[member];
-  const std::uint64_t windows = job_.script.auditing.can_add_dry_runs ? 1 : audit.tasks.size();
-  last = {audit, run_.out.now(), step,
+  const std::uint64_t windows = job_.script.auditing.can_add_dry_runs ? 1 : tasks.size();
+  last = {audit, tasks, run_.out.now(), step,
           (last.own_step == step ? last.aligned_step : step) + windows};
 }
 
+std::optional<std::uint64_t> DryRuns::close(WorkerId worker, std::optional<std::uint64_t> audit,
+                                            std::uint32_t task) {
+  if (!orders_.contains(worker) || orders_[worker].audit != audit) return std::nullopt;
+  Tasks& open = orders_[worker].open;
+  const auto found = std::ranges::find(open, task, &protocol::Audit::Task::index);
+  if (found == open.end()) return std::nullopt;
+  const std::uint64_t positions = found->range.count;
+  open.erase(found);
+  return positions;
+}
+
 void DryRuns::take(WorkerId worker, const protocol::Projection& projection) {
-  if (!orders_.contains(worker) || orders_[worker].open.number != projection.audit) return;
-  std::vector<protocol::Audit::Task>& tasks = orders_[worker].open.tasks;
-  const auto task = std::ranges::find(tasks, projection.task, &protocol::Audit::Task::index);
-  if (task == tasks.end()) return;
-  if (projection.audit == 0) run_.step_times.observe(worker, task->range.count, projection);
-  tasks.erase(task);
+  close(worker, projection.audit, projection.task);
+}
+
+void DryRuns::take(WorkerId worker, const protocol::Calibrated& pass) {
+  if (const auto positions = close(worker, std::nullopt, pass.task))
+    run_.step_times.observe(worker, *positions, pass);
 }
 
 void DryRuns::forget(WorkerId worker) {
@@ -72,7 +83,7 @@ bool DryRuns::is_busy(WorkerId worker, std::uint64_t step) const {
   constexpr Duration kLongestOrder = std::chrono::minutes(20);  // A compiler may be very slow.
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
   const Order& order = orders_.at(worker);
-  return (!order.open.tasks.empty() || step < order.aligned_step) &&
+  return (!order.open.empty() || step < order.aligned_step) &&
          run_.out.now() < order.sent + kLongestOrder;
 }
 

@@ -2,7 +2,9 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <set>
+#include <vector>
 
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
@@ -28,6 +30,7 @@ class DryRuns {
   void allow_calibration(WorkerId worker) { calibrated_.erase(worker); }  // once more
   void order(WorkerId member, protocol::Audit audit);
   void take(WorkerId worker, const protocol::Projection& projection);
+  void take(WorkerId worker, const protocol::Calibrated& pass);
   void forget(WorkerId worker);
   // Frees the busy workers for training. Returns false if there are none.
   bool cancel(std::uint64_t step);
@@ -40,14 +43,19 @@ class DryRuns {
   bool holds_barrier(std::uint64_t step) const;
 
  private:
+  using Tasks = std::vector<protocol::Audit::Task>;
   struct Order {
-    protocol::Audit open;  // Has the tasks without a projection.
+    std::optional<std::uint64_t> audit;  // A calibration belongs to no audit.
+    Tasks open;
     Time sent{};
     std::uint64_t own_step = 0;  // The step of the worker's replica.
     std::uint64_t aligned_step = 0;
   };
 
-  void expect(WorkerId member, const protocol::Audit& audit);
+  void expect(WorkerId member, std::optional<std::uint64_t> audit, const Tasks& tasks);
+  // Returns the task's number of positions, or null if the worker has no such open task.
+  std::optional<std::uint64_t> close(WorkerId worker, std::optional<std::uint64_t> audit,
+                                     std::uint32_t task);
 
   RunState& run_;
   const Job& job_;

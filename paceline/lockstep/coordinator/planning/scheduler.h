@@ -51,6 +51,7 @@ class Scheduler {
     dry_runs_.take(worker, projection);
     low_rank_.take(projection);
   }
+  void take(WorkerId worker, const protocol::Calibrated& pass) { dry_runs_.take(worker, pass); }
   void take(WorkerId worker, const protocol::Costs& costs) {
     if (worker == run_.roster.main()) job_.costs.take(costs, run_.progress.step());
   }

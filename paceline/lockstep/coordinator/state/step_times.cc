@@ -91,6 +91,12 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
     trial.largest_part = std::max(trial.largest_part, report.units);
 }
 
+void StepTimes::observe(WorkerId member, std::uint64_t positions,
+                        const protocol::Calibrated& pass) {
+  const double seconds = to_seconds(duration_of(pass.nanoseconds));
+  if (seconds > 0) records_.at(member).trial.add({static_cast<double>(positions), seconds});
+}
+
 // An audit's reading runs without torch.compile, and with hooks on its operators. So its time is
 // only an upper bound for a real pass.
 void StepTimes::observe(WorkerId member, std::uint64_t positions,
@@ -98,7 +104,6 @@ void StepTimes::observe(WorkerId member, std::uint64_t positions,
   if (projection.nanoseconds == 0) return;  // The batch was too short for the task.
   Trial& trial = records_.at(member).trial;
   const Pass pass{static_cast<double>(positions), to_seconds(duration_of(projection.nanoseconds))};
-  if (projection.audit == 0) return trial.add(pass);
   if (!trial.reading || pass.pace() < trial.reading->pace()) trial.reading = pass;
 }
 

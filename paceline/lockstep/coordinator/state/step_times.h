@@ -32,7 +32,7 @@ class StepTimes {
   // Records `steps` steps like the one that the worker reports.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
                Traffic traffic);
-  // Records a pass of a calibration, or a reading of an audit.
+  void observe(WorkerId member, std::uint64_t positions, const protocol::Calibrated& pass);
   void observe(WorkerId member, std::uint64_t positions, const protocol::Projection& projection);
   // Records the time from the end of a worker's epoch until its script has asked for the next one.
   void observe_epoch_end(WorkerId member, double seconds);

@@ -19,7 +19,8 @@ TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
 
 TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
   for (const auto& [positions, milliseconds] : {std::pair(2U, 9000ULL), {8, 90}, {2, 30}}) {
-    run.step_times.observe(kSecond, positions, {.nanoseconds = milliseconds * 1'000'000});
+    run.step_times.observe(kSecond, positions,
+                           protocol::Calibrated{.nanoseconds = milliseconds * 1'000'000});
     run.step_times.observe(kThird, positions,
                            {.audit = 1, .nanoseconds = milliseconds * 1'000'000});
   }

@@ -109,7 +109,7 @@ class _Reading:
 
 
 class Auditor(Watcher):
-    """Sends a `Projection` for each window that has a task. A calibration's projection has only the time.
+    """Answers the task of each window that has one: a reading with a `Projection`, and a calibration with its time.
 
     A reading runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws have fixed values, and its
     batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
@@ -239,11 +239,14 @@ class Auditor(Watcher):
         self._close_window()
         if began is None or window.task is None:
             return
-        result, seconds = reading.result if reading else Projection(), self._script_seconds() - began
-        seconds /= self._setup.relative_cost(window.iterations)
-        result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, round(1e9 * seconds)
+        nanoseconds = round(1e9 * (self._script_seconds() - began) / self._setup.relative_cost(window.iterations))
         assert self._backend.replicates
-        self._backend.send_projection(result)
+        if reading:
+            result = reading.result
+            result.audit, result.task, result.nanoseconds = window.audit.number, window.task.number, nanoseconds
+            self._backend.send_projection(result)
+        else:
+            self._backend.send_calibrated(window.task.number, nanoseconds)
         step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:
             self._cursor.end_dry_run()
