@@ -60,10 +60,10 @@ std::uint64_t model_bytes_of(const protocol::Enroll& script) {
   return float_count(script.tensors) * sizeof(float);
 }
 
-Sender send_replica(NodeId to, std::uint64_t number, std::uint64_t round, const Replica& replica,
-                    std::uint64_t window_bytes, Outbox& out) {
+Sender send_replica(NodeId to, std::uint64_t number, std::optional<std::uint64_t> load_round,
+                    const Replica& replica, std::uint64_t window_bytes, Outbox& out) {
   out.send(to,
-           protocol::ReplicaOffer{number, replica.position, size_of(replica.state), round,
+           protocol::ReplicaOffer{number, replica.position, size_of(replica.state), load_round,
                                   replica.essential_bytes, replica.base, replica.model != nullptr});
   return {to, number, {replica.model, replica.state}, window_bytes, out};
 }
@@ -73,7 +73,7 @@ std::optional<IncomingReplica> IncomingReplica::accept(NodeId from,
                                                        std::uint64_t model_bytes,
                                                        BufferPool& pool) {
   if (offer.state_bytes > max_state_bytes(model_bytes / sizeof(float))) return std::nullopt;
-  if (!offer.has_model && from == kCoordinator && (offer.round == 0 || offer.base == 0))
+  if (!offer.has_model && from == kCoordinator && (!offer.load_round || offer.base == 0))
     return std::nullopt;
   return IncomingReplica(
       offer, {from, offer.number, (offer.has_model ? model_bytes : 0) + offer.state_bytes, pool});

@@ -51,9 +51,9 @@ struct Replica {
 
 std::uint64_t model_bytes_of(const protocol::Enroll& script);
 
-// Offers the replica, and begins its transfer. `round` is as in protocol::ReplicaOffer.
-Sender send_replica(NodeId to, std::uint64_t number, std::uint64_t round, const Replica& replica,
-                    std::uint64_t window_bytes, Outbox& out);
+// Offers the replica, and begins its transfer. `load_round` is as in protocol::ReplicaOffer.
+Sender send_replica(NodeId to, std::uint64_t number, std::optional<std::uint64_t> load_round,
+                    const Replica& replica, std::uint64_t window_bytes, Outbox& out);
 
 // Collects the replica of an offer.
 class IncomingReplica {
@@ -66,7 +66,7 @@ class IncomingReplica {
     return receiver_.take(chunk, payload, out);
   }
   bool is_done() const { return receiver_.is_done(); }
-  std::uint64_t round() const { return offer_.round; }
+  std::optional<std::uint64_t> load_round() const { return offer_.load_round; }
   std::uint64_t step() const { return offer_.position.step; }
   Replica replica() const;  // The transfer must be done.
 

@@ -304,6 +304,13 @@ struct Overflow {
   bool operator==(const Overflow&) const = default;
 };
 
+// An earlier round that a late worker repeats. Its means and commits follow the Assign at once.
+struct Replay {
+  std::uint64_t round = 0;
+  std::uint32_t exchanges = 0;
+  bool operator==(const Replay&) const = default;
+};
+
 // The coordinator gives a worker its next round. Rounds are numbered upwards, over all terms.
 struct Assign {
   std::uint64_t round = 0;
@@ -324,9 +331,7 @@ struct Assign {
   Slicing slicing = {};
   Route route = {};
   bool forwards_means = false;  // The worker passes each mean on to the coordinator's journal.
-  // The earlier round that this one replays, or 0. Its means and commits follow at once.
-  std::uint64_t replays = 0;
-  std::uint32_t replayed_exchanges = 0;
+  std::optional<Replay> replay = {};
   PartRule rule = {};
   Audit audit = {};
   std::uint64_t merge_weight = 0;  // With 0, the worker's change weighs as much as its parts.
@@ -582,8 +587,8 @@ struct ReplicaOffer {
   std::uint64_t number = 0;
   Position position;
   std::uint64_t state_bytes = 0;
-  // The round that loading the replica counts as. With 0 the worker keeps the replica as its spare.
-  std::uint64_t round = 0;
+  // The round in which the receiver loads the replica. Without one, the receiver only stores it.
+  std::optional<std::uint64_t> load_round = {};
   std::uint64_t essential_bytes = 0;  // As in core::lockstep::Replica, like the next field.
   std::uint64_t base = 0;
   bool has_model = true;  // Otherwise the worker has it already, as its base.

@@ -55,7 +55,7 @@ std::optional<RoundExchange::Committed> RoundExchange::end(std::uint32_t index) 
 }
 
 std::shared_ptr<RoundExchange> Exchanger::open(const protocol::Assign& assign) {
-  const bool needs_code = assign.mode == protocol::Mode::Coded && assign.replays == 0;
+  const bool needs_code = assign.mode == protocol::Mode::Coded && !assign.replay;
   if (needs_code && (!code_ || code_->coding() != assign.coding)) {
     Result<ScriptCode> code = ScriptCode::make(assign.coding, tensors_);
     if (!code || !rounds_.empty()) return nullptr;
@@ -89,7 +89,7 @@ bool Exchanger::take(NodeId owner, const protocol::Mean& mean, const Payload& pa
   RoundExchange& round = *rounds_[mean.exchange.round];
   const protocol::Assign& assign = round.assign_;
   const bool is_awaited = round.encoder_ && round.encoder_->awaits(mean);
-  const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replays > 0;
+  const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replay;
   if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
   if (owner != owner_of(assign.route, mean.index)) return false;
   Payload whole = payload;  // with this worker's own summand, if the coordinator has not seen it

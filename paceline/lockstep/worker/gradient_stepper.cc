@@ -94,7 +94,7 @@ void GradientStepper::gathered() {
 }
 
 bool GradientStepper::has_outcome() const {
-  if (script_.assignment.is_replay && means_ >= assign().replayed_exchanges) return true;
+  if (assign().replay && means_ >= assign().replay->exchanges) return true;
   return step_->is_void || is_abandoned_ || exchange_->committed(means_) != nullptr;
 }
 
@@ -136,7 +136,7 @@ bool GradientStepper::record_step(const Ranges& batch) {
   const Ranges missing = means_ > 0 ? script_.commit.missing : Ranges{};
   script_.add_trained(assign().covers, missing);
   script_.position.weights = script_.position.optimizer =
-      common_id(script_.assignment.is_replay ? assign().replays : assign().round, means_);
+      common_id(assign().replay ? assign().replay->round : assign().round, means_);
   return missing.empty() && assign().covers == batch;
 }
 
@@ -146,7 +146,7 @@ void GradientStepper::end_work() {
 
 bool GradientStepper::end_step(std::vector<float> sample) {
   // Under a code the others may have a mean that this script has skipped.
-  step_->is_void |= open_.has_begun() || means_ < assign().replayed_exchanges ||
+  step_->is_void |= open_.has_begun() || (assign().replay && means_ < assign().replay->exchanges) ||
                     exchange_->committed(means_) != nullptr;
   mean_ = Gradient();
   return Stepper::end_step(std::move(sample));

@@ -25,7 +25,7 @@ bool RoundQueue::take(const protocol::Assign& assign) {
   constexpr std::size_t kMaxQueuedRounds = 16;
   if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
   const bool follows_another_mode = !empty() && rounds_.back()->assign().mode != assign.mode;
-  if (assign.replays > 0 ? !exchanges_gradients(assign.mode) : follows_another_mode) return false;
+  if (assign.replay ? !exchanges_gradients(assign.mode) : follows_another_mode) return false;
   if (!assign.ranks.empty() && !exchanges_gradients(assign.mode)) return false;
   std::shared_ptr<Stepper> round = make_stepper(assign);
   if (!round) return false;
@@ -99,7 +99,7 @@ Action RoundQueue::begin_step(std::uint64_t until) {
   }
   const bool is_first = round == rounds_.front();
   // A replay could finish before the earlier round, which would break invariant 1.
-  if (!is_first && assign.replays > 0) return Action::Wait;
+  if (!is_first && assign.replay) return Action::Wait;
   if (is_first && merging() && merging()->needs_base()) {
     script_.merger.adopt(position.weights);
     return Action::Merge;

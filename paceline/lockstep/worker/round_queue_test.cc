@@ -24,7 +24,7 @@ TEST_F(RoundQueueTest, SurvivesCallsInAnyOrder) {
         round(position().step + 1 + random.next() % 2, static_cast<Mode>(random.next() % 5));
     drawn.round = ++newest;
     drawn.steps += random.next() % 2;
-    drawn.replays = random.next() % 4 / 3;
+    if (random.next() % 4 == 3) drawn.replay = {.round = 1};
     worker.rounds().take(drawn);
   };
   const std::vector<std::function<void()>> calls{

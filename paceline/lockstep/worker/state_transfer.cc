@@ -37,7 +37,8 @@ void StateTransfer::take(const protocol::FetchReplica& fetch) {
   const bool is_spare = fetch.kind == protocol::FetchReplica::Kind::Spare;
   fetch_ = is_spare ? std::nullopt : std::optional(fetch);
   if (is_spare && spare_) {
-    outgoing_ = send_replica(kCoordinator, fetch.number, 0, *spare_, fetch.window_bytes, out_);
+    outgoing_ =
+        send_replica(kCoordinator, fetch.number, std::nullopt, *spare_, fetch.window_bytes, out_);
   }
 }
 
@@ -60,14 +61,15 @@ void StateTransfer::give(Action snapshot, Replica replica) {
   if (!wanted || (snapshot != wanted && snapshot != Action::Snapshot)) return;
   if (wanted == Action::BriefSnapshot) replica.model = nullptr;
   if (wanted != Action::Snapshot) replica.state = replica.essential_state();
-  outgoing_ = send_replica(kCoordinator, fetch_->number, 0, replica, fetch_->window_bytes, out_);
+  outgoing_ =
+      send_replica(kCoordinator, fetch_->number, std::nullopt, replica, fetch_->window_bytes, out_);
   fetch_.reset();
 }
 
 std::optional<StateTransfer::Delivery> StateTransfer::hand_over() {
   if (!has_delivery() || !incoming_->is_done()) return std::nullopt;
   const IncomingReplica incoming = *std::exchange(incoming_, std::nullopt);
-  return Delivery{incoming.replica(), incoming.round()};
+  return Delivery{incoming.replica(), *incoming.load_round()};
 }
 
 }  // namespace paceline::core::lockstep

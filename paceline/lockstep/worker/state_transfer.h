@@ -35,7 +35,7 @@ class StateTransfer {
     std::uint64_t round = 0;
   };
   // The script must load a replica before it does anything else.
-  bool has_delivery() const { return incoming_ && incoming_->round() > 0; }
+  bool has_delivery() const { return incoming_ && incoming_->load_round(); }
   std::optional<Delivery> hand_over();  // Null while the replica travels.
   const std::optional<Replica>& spare() const { return spare_; }
 

@@ -9,10 +9,10 @@ TEST_F(StateTransferTest, OnlyTheSpareOutlivesALink) {
   Outbox out;
   out.begin({}, transfer);
   const Payload bytes = pack({}, std::vector<float>{7}, pool);
-  send_replica(worker_node({0}), 1, 0, {{.step = 5}, bytes, bytes}, 1U << 20U, out);
+  send_replica(worker_node({0}), 1, std::nullopt, {{.step = 5}, bytes, bytes}, 1U << 20U, out);
   for (const Output& output : transfer)
     receive(std::get<Send>(output).message, std::get<Send>(output).payload);
-  receive(protocol::ReplicaOffer{.number = 2, .state_bytes = 4, .round = 1});
+  receive(protocol::ReplicaOffer{.number = 2, .state_bytes = 4, .load_round = 1});
   input(PeerDown{kCoordinator});
   input(PeerUp{kCoordinator});
   EXPECT_EQ(sent<protocol::Spare>().at(1).position->step, 5U);

@@ -20,7 +20,7 @@ Action Stepper::begin_step() {
                 .is_extra = round.is_extra,
                 .is_screened = round.limit.has_value(),
                 .has_scaler = round.overflow.has_scaler,
-                .is_replay = round.replays > 0,
+                .is_replay = round.replay.has_value(),
                 .rule = round.rule,
                 .group = round.route.group,
                 .audit = round.audit,

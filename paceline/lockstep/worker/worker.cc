@@ -121,7 +121,7 @@ void Worker::take(const protocol::Message& message, const Payload& payload) {
       },
       [&](const protocol::EpochOver& over) { orders.over = over; },
       [&](const protocol::ReplicaOffer& offer) {
-        if (offer.round > 0) orders.over.reset();
+        if (offer.load_round) orders.over.reset();
         require(transfer.take(offer), "a replica does not fit this model");
       },
       [&](const protocol::Chunk& chunk) {

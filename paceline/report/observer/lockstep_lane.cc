@@ -66,7 +66,7 @@ class LockstepLane final : public Lane {
   // ---- messages to the worker ----
 
   void sent(Time now, const protocol::Assign& assign) {
-    if (assign.replays != 0) return begin_recovery(now, LaneEvent::CatchesUp, assign.round);
+    if (assign.replay) return begin_recovery(now, LaneEvent::CatchesUp, assign.round);
     apply(now, LaneEvent::Assigned);
     if (rounds_.size() >= kMaxRounds) rounds_.pop_front();
     rounds_.push_back({assign.round, assign.mode, assign.steps, now});
@@ -95,8 +95,8 @@ class LockstepLane final : public Lane {
   }
 
   void sent(Time now, const protocol::ReplicaOffer& offer) {
-    if (offer.round == 0) return;  // The worker only keeps a spare.
-    if (was_late_) return begin_recovery(now, LaneEvent::CatchesUp, offer.round);
+    if (!offer.load_round) return;  // The worker only keeps a spare.
+    if (was_late_) return begin_recovery(now, LaneEvent::CatchesUp, *offer.load_round);
     apply(now, LaneEvent::Loads);
   }
 

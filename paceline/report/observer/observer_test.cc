@@ -253,7 +253,8 @@ TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   EXPECT_THAT(prometheus_text(frame_.status, 0),
               HasSubstr(R"(worker_stalls_total{worker="1",machine="box #1"} 1)"));
   hear(1, protocol::Report{.released = 2});
-  say(1, protocol::Assign{.round = 8, .mode = protocol::Mode::Exact, .replays = 3});
+  say(1,
+      protocol::Assign{.round = 8, .mode = protocol::Mode::Exact, .replay = protocol::Replay{3}});
   say(1, protocol::Assign{.round = 9, .mode = protocol::Mode::Exact});
   pass(2s);
   hear(1, protocol::Report{.finished = 8, .released = 8});

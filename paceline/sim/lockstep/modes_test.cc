@@ -111,7 +111,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
         if (const auto* save = std::get_if<core::Save>(&output)) saved = save->checkpoint;
         const auto* send = std::get_if<core::Send>(&output);
         const auto* round = send ? std::get_if<protocol::Assign>(&send->message) : nullptr;
-        if (round == nullptr || round->replays > 0) continue;
+        if (round == nullptr || round->replay) continue;
         step = round->step + round->steps;
         // One worker bridges the time in which the others get its weights.
         if (round->route.workers == 1 && round->mode != Mode::Alone) continue;

@@ -60,7 +60,7 @@ std::string fields(const protocol::Assign& it) {
   std::string text = cat(" round=", it.round, " step=", it.step);
   if (it.mode == protocol::Mode::Alone) text += " alone";
   for (const protocol::Part& part : it.parts) text += cat(" samples=", fields(part.range));
-  if (it.replays > 0) text += cat(" replays=", it.replays);
+  if (it.replay) text += cat(" replays=", it.replay->round);
   return text + fields(it.audit);
 }
 

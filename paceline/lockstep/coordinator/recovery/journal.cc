@@ -56,8 +56,8 @@ ReplicaId Journal::replay(ReplicaId replica, WorkerId worker, std::uint64_t roun
   const std::size_t index = steps_.size() - *lag(replica);
   const Step& step = steps_[index];
   protocol::Assign assign = step.assign;
-  assign.replays = std::exchange(assign.round, round);
-  assign.replayed_exchanges = static_cast<std::uint32_t>(step.exchanges.size());
+  assign.replay = {std::exchange(assign.round, round),
+                   static_cast<std::uint32_t>(step.exchanges.size())};
   assign.route = {.owners = std::vector(assign.route.owners.size(), kCoordinator)};
   out.send(worker_node(worker), std::move(assign));
   for (const Exchange& exchange : step.exchanges) {

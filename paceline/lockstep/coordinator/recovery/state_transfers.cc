@@ -42,9 +42,11 @@ void StateTransfers::send(WorkerId worker, Replica replica, bool needs_optimizer
                    size_of(replica.model) + size_of(replica.state), " bytes"));
 }
 
-void StateTransfers::deliver(WorkerId worker, const Replica& replica, std::uint64_t round) {
-  deliveries_.insert_or_assign(worker, send_replica(worker_node(worker), ++number_, round, replica,
-                                                    run_.links.window_bytes(worker), run_.out));
+void StateTransfers::deliver(WorkerId worker, const Replica& replica,
+                             std::optional<std::uint64_t> load_round) {
+  deliveries_.insert_or_assign(worker,
+                               send_replica(worker_node(worker), ++number_, load_round, replica,
+                                            run_.links.window_bytes(worker), run_.out));
 }
 
 void StateTransfers::take(WorkerId worker, const protocol::ChunksTaken& taken) {
@@ -112,7 +114,7 @@ void StateTransfers::renew() {
   const std::uint64_t kept = keeper && spares_.contains(*keeper) ? spares_.at(*keeper) : 0;
   if (keeper && copy && count_of(copy->position.trained) > kept) {
     began_ = run_.out.now();
-    deliver(*keeper, *copy, 0);
+    deliver(*keeper, *copy, std::nullopt);
   }
 }
 

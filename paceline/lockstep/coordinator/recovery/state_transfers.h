@@ -48,7 +48,7 @@ class StateTransfers {
   void distrust(WorkerId worker);  // Its replica is wrong, and so are the copies of it.
 
  private:
-  void deliver(WorkerId worker, const Replica& replica, std::uint64_t round);  // 0: a spare
+  void deliver(WorkerId worker, const Replica& replica, std::optional<std::uint64_t> load_round);
   std::optional<WorkerId> find_keeper() const;
 
   const RunState& run_;
