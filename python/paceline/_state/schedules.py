@@ -41,7 +41,7 @@ class Schedule:
         self._missed = 0  # Steps of other workers that the scheduler has not made.
         self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
         self._follows_dummy = False
-        self._is_probed = False
+        self._is_checked = False
         self._has_metric = False  # Whether the state comes from a worker that has given it the metric of the present step already.
         self._in_step = 0  # Calls that the open step has made or used up.
         self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
@@ -55,11 +55,11 @@ class Schedule:
     @property
     def may_lag(self) -> bool:
         """Whether the learning rate is unknown, because this worker has joined late and has got no replica."""
-        return self._missed > 0 and not (self._interval or self._updates or self._is_probed)
+        return self._missed > 0 and not (self._interval or self._updates or self._is_checked)
 
-    def begin_probe(self) -> None:
+    def begin_check(self) -> None:
         """A dummy window shows now whether the script calls the scheduler in each step."""
-        self._is_probed = True
+        self._is_checked = True
 
     def note_update(self, counts: bool) -> None:
         """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
@@ -141,7 +141,7 @@ class Schedule:
         self.is_repeatable &= not args and not kwargs
         follows_dummy, self._follows_dummy = self._follows_dummy, False
         if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
-            if self._is_probed and not (self._interval or self._updates) and self._is_in_step():
+            if self._is_checked and not (self._interval or self._updates) and self._is_in_step():
                 self._interval = "step"
                 self.skip_steps(0)
             return None

@@ -448,7 +448,7 @@ class Cursor:
             self._begin_audit(audit, batches, 0)
         if not self._setup.has_own_loop:
             self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
-            self._queue_dry_runs(audit, Kind.DRY_RUN)
+            self._queue_dry_runs(audit, Kind.DRY_READING)
             return self._next_of_audit()
         if assignment.parts:
             return window
@@ -463,7 +463,7 @@ class Cursor:
         if pause.reason is Reason.SIT_OUT:
             self.audited = AuditState()
         else:
-            self._begin_dry_runs(pause.audit, Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_RUN)
+            self._begin_dry_runs(pause.audit, Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING)
 
     def _begin_dry_runs(self, audit: Audit, kind: Kind) -> None:
         """Queues the dry runs of a background audit or a calibration.

@@ -215,7 +215,7 @@ class Session:
         if window:
             step = self._join().new_step(window)
             self._open(step)
-            return self._probe_schedulers(step) or window
+            return self._check_schedulers(step) or window
         return self._end_loop(last, or_dummy)
 
     def _join(self) -> OpenPhase:
@@ -299,7 +299,7 @@ class Session:
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
-        if self.window and self.window.kind in (Kind.READING, Kind.DRY_RUN):
+        if self.window and self.window.kind in (Kind.READING, Kind.DRY_READING):
             return watchdog.load(self._join().auditor.read, one)
         return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
 
@@ -381,12 +381,12 @@ class Session:
         If the script has not begun to train the open window, `next_window` returns that one again.
         """
         self._join()
-        if self.step and self.step.window.kind not in (Kind.DUMMY, Kind.PROBE) and not self.step.has_trained:
+        if self.step and self.step.window.kind not in (Kind.DUMMY, Kind.SCHEDULER_CHECK) and not self.step.has_trained:
             self._pause(self.step, self.step.window)
         self.end_window()
         return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
 
-    def _probe_schedulers(self, step: Step) -> Window | None:
+    def _check_schedulers(self, step: Step) -> Window | None:
         """Returns a dummy window to run before the step, if a scheduler may lag behind the run.
 
         On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows whether the script calls
@@ -400,9 +400,9 @@ class Session:
             self.backend.report(Effect.DIFFERENCE, "first_rate", text)
             return None
         for schedule in schedules:
-            schedule.begin_probe()
+            schedule.begin_check()
         self._pause(step, step.window)
-        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.PROBE)))
+        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK)))
 
     def _pause(self, step: Step, following: Window) -> None:
         for watcher in self._watchers:

@@ -22,9 +22,9 @@ class Kind(enum.Enum):
     EXTRA = enum.auto()  # An additional update, with samples that a lost worker has left.
     PARTIAL = enum.auto()  # A partition under a code. More windows of the same step follow.
     READING = enum.auto()  # An audit's task, inside a step in which this worker has no part.
-    DRY_RUN = enum.auto()  # An audit's task outside the steps.
+    DRY_READING = enum.auto()  # A dry run for an audit's task, outside the steps.
     CALIBRATION = enum.auto()  # A dry run that runs like a real window, and measures only its time.
-    PROBE = enum.auto()  # A dummy that shows whether the script calls its scheduler in each step.
+    SCHEDULER_CHECK = enum.auto()  # A dummy that shows whether the script calls its scheduler in each step.
     DUMMY = enum.auto()  # Batches for a script that expects some, although the run has no samples for it.
 
 
@@ -41,16 +41,16 @@ class Traits(NamedTuple):
 
 # fmt: off
 _TRAITS = {
-    #                         assigned  trains  commits  counts  measures  imitates
-    Kind.STEP:         Traits(True,     True,   True,    True,   False,    False),
-    Kind.WHOLE_REPEAT: Traits(True,     True,   True,    True,   False,    False),
-    Kind.EXTRA:        Traits(True,     True,   True,    False,  False,    False),
-    Kind.PARTIAL:      Traits(True,     True,   False,   False,  False,    False),
-    Kind.READING:      Traits(True,     False,  True,    True,   True,     False),
-    Kind.DRY_RUN:      Traits(False,    False,  False,   False,  True,     True),
-    Kind.CALIBRATION:  Traits(False,    False,  False,   False,  True,     True),
-    Kind.PROBE:        Traits(False,    False,  False,   False,  False,    True),
-    Kind.DUMMY:        Traits(False,    False,  False,   False,  False,    False),
+    #                            assigned  trains  commits  counts  measures  imitates
+    Kind.STEP:            Traits(True,     True,   True,    True,   False,    False),
+    Kind.WHOLE_REPEAT:    Traits(True,     True,   True,    True,   False,    False),
+    Kind.EXTRA:           Traits(True,     True,   True,    False,  False,    False),
+    Kind.PARTIAL:         Traits(True,     True,   False,   False,  False,    False),
+    Kind.READING:         Traits(True,     False,  True,    True,   True,     False),
+    Kind.DRY_READING:     Traits(False,    False,  False,   False,  True,     True),
+    Kind.CALIBRATION:     Traits(False,    False,  False,   False,  True,     True),
+    Kind.SCHEDULER_CHECK: Traits(False,    False,  False,   False,  False,    True),
+    Kind.DUMMY:           Traits(False,    False,  False,   False,  False,    False),
 }
 # fmt: on
 
@@ -117,7 +117,7 @@ class Window:
 
     @property
     def is_dry_run(self) -> bool:
-        return self.kind in (Kind.DRY_RUN, Kind.CALIBRATION)
+        return self.kind in (Kind.DRY_READING, Kind.CALIBRATION)
 
     @functools.cached_property
     def weight(self) -> float:
