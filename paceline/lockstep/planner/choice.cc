@@ -47,15 +47,15 @@ Candidates helpful_workers(const Estimator& estimator) {
     help += is_slow(worker) ? speed(worker) : 0;
     capacity = std::max(capacity, is_slow(worker) ? 0 : worker.capacity);
   }
-  if (help < kLeastHelp && capacity >= units && !estimator.situation.user.is_forced())
-    std::erase_if(workers, is_slow);
+  if (help < kLeastHelp && capacity >= units) std::erase_if(workers, is_slow);
   return workers;
 }
 
-// Lists the plans for several workers. A user who names a mode gets all workers.
+// Lists the plans for several workers.
 std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
-  const Candidates all = helpful_workers(estimator);
-  const std::size_t fewest = estimator.situation.user.is_forced() ? all.size() : 2;
+  const bool may_select = estimator.participation == Participation::Useful;
+  const Candidates all = may_select ? helpful_workers(estimator) : estimator.all;
+  const std::size_t fewest = may_select ? 2 : all.size();
   const Mode mode = estimator.situation.user.merges ? Mode::Local : Mode::Exact;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
@@ -70,7 +70,7 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
 }
 
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
-  const bool is_forced = estimator.situation.user.is_forced();
+  const bool is_forced = estimator.participation != Participation::Useful;
   const std::optional<Plan> alone = one_worker(estimator);
   std::vector<Plan> plans = joint_plans(estimator, current);
   // A worker's first parts include its warm-up, so it may only seem to be slow. The trial goes on
@@ -181,6 +181,14 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
   const auto count = std::ranges::count_if(candidates, trains);
   PACELINE_CHECK(count > 0 && count == std::ssize(plan->shares), "a plan consists of candidates");
   return plan;
+}
+
+std::optional<Plan> choose_together(const Situation& situation,
+                                    std::span<const Candidate> candidates) {
+  if (situation.user.wants_all_workers()) return choose(situation, candidates, {});
+  Estimator estimator(situation, candidates);
+  estimator.participation = Participation::Punctual;
+  return best_plan(estimator, {});
 }
 
 std::optional<double> gain_of_merging(Situation situation, std::span<const Candidate> candidates,

@@ -15,6 +15,10 @@ namespace paceline::core::lockstep {
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current);
 
+// Like choose(), but the plan includes each worker that keeps up, even if fewer would be faster.
+std::optional<Plan> choose_together(const Situation& situation,
+                                    std::span<const Candidate> candidates);
+
 // Returns how many times as fast as `current` the steps would be with --merge. Returns null unless
 // the links are too slow for exact steps, and merges would clearly help.
 std::optional<double> gain_of_merging(Situation situation, std::span<const Candidate> candidates,

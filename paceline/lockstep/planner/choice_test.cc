@@ -142,6 +142,16 @@ TEST_F(Choice, AUserGetsAllWorkersEvenIfASmallerBatchIsHardlyFaster) {
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
 
+TEST_F(Choice, OnlyForcedSharingKeepsAWorkerThatDelaysEachStep) {
+  add(1);
+  add(1, 0, 10);
+  add(0.01);
+  EXPECT_EQ(chosen().shares.size(), 1U);
+  EXPECT_EQ(choose_together(situation, workers).value().shares.size(), 2U);
+  situation.user.forces_sharing = true;
+  EXPECT_EQ(chosen().shares.size(), 3U);
+}
+
 TEST_F(Choice, OneWorkerTrainsAWholeBatchWhateverTheUserAsksFor) {
   for (int i = 0; i < 4; ++i) add(1);
   situation.batch.least = 16;

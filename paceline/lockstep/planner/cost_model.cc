@@ -201,7 +201,7 @@ bool CostModel::covers_its_steps(const Plan& plan) const {
   return covered == units_;
 }
 
-bool CostModel::split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
+bool CostModel::split(Plan& plan, std::span<const Candidate> workers, Participation participation,
                       std::optional<Traffic> traffic) const {
   std::vector<sync::Capability> abilities;
   for (const Candidate& worker : workers) {
@@ -216,16 +216,13 @@ bool CostModel::split(Plan& plan, std::span<const Candidate> workers, bool keeps
   }
   const std::uint64_t small = small_part(situation_.batch, estimator_.all);
   const auto share_of = [](const auto& entry) { return entry.second; };
-  // A user who forces exact steps has waived the time budget, and gets even a slow worker.
-  // Otherwise a load peak could make any worker sit out, and only a much later trial would end
-  // that.
-  const bool ignores_speed = plan.mode == protocol::Mode::Exact && std::isinf(situation_.credit);
   for (const Candidate& worker : workers) {
-    if (!keeps_all || plan.shares.contains(worker.id)) continue;
+    if (participation == Participation::Useful || plan.shares.contains(worker.id)) continue;
     const double least = estimator_.time_of(worker).of(situation_.batch.least);
     std::uint64_t& largest = std::ranges::max_element(plan.shares, {}, share_of)->second;
     const bool keeps_up = least <= 1.1 * shares->seconds + 0.02;
-    if ((ignores_speed || worker.is_on_trial || keeps_up) && largest >= 2 * small) {
+    if ((participation == Participation::All || worker.is_on_trial || keeps_up) &&
+        largest >= 2 * small) {
       largest -= small;
       plan.shares[worker.id] = small;
     }

@@ -29,6 +29,7 @@ struct Estimator {
   double gradient_wait(const Plan& plan) const;  // The same without the scripts' copies.
 
   const Situation& situation;
+  Participation participation = situation.user.participation();
   double alone;    // Seconds of a whole batch on the fastest worker.
   Candidates all;  // The workers with the best links come first, and among them the fastest.
 };
@@ -67,7 +68,7 @@ class CostModel {
   double regroup_seconds(const Plan& plan) const;
   double after_changes(const Plan& plan, double speedup) const;
   // Gives out the shares of an empty plan. It fails unless at least two workers get a part.
-  bool split(Plan& plan, std::span<const Candidate> workers, bool keeps_all,
+  bool split(Plan& plan, std::span<const Candidate> workers, Participation participation,
              std::optional<Traffic> traffic = {}) const;
   Plan with_old_sizes(Plan plan) const;
   // Returns the workers that may be very slow, except one that trains on if nobody is measured.

@@ -83,14 +83,14 @@ class GradientModel final : public CostModel {
  public:
   using CostModel::CostModel;
 
-  std::optional<Plan> exact(std::span<const Candidate> workers, bool keeps_all) const {
+  std::optional<Plan> exact(std::span<const Candidate> workers, Participation participation) const {
     Plan plan{.mode = Mode::Exact, .encoding = situation_.lossless()};
-    if (!split(plan, workers, keeps_all, Traffic::Gradients)) return std::nullopt;
+    if (!split(plan, workers, participation, Traffic::Gradients)) return std::nullopt;
     return with_old_sizes(std::move(plan));
   }
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    auto plan = exact(workers, situation_.user.is_forced());
+    auto plan = exact(workers, estimator_.participation);
     return plan ? std::vector{*plan} : std::vector<Plan>();
   }
 
@@ -150,7 +150,7 @@ class AloneModel final : public CostModel {
     if (situation_.is_indivisible()) return "its batch cannot be divided";
     if (situation_.activity == Activity::SaveCredit) return kNoCredit;
     const GradientModel gradients(estimator_);
-    const auto plan = gradients.exact(estimator_.all, false);
+    const auto plan = gradients.exact(estimator_.all, Participation::Useful);
     if (!plan) {
       return "the other workers are too slow even for the smallest part of a batch; a larger batch "
              "(which changes the training) or faster machines would help";
@@ -172,7 +172,7 @@ class MergeModel final : public CostModel {
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
     Plan plan{.mode = Mode::Local};
-    if (!split(plan, workers, true)) return {};
+    if (!split(plan, workers, Participation::Punctual)) return {};
     return {with_old_sizes(with_best_round(std::move(plan)))};
   }
 

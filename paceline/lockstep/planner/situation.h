@@ -81,6 +81,13 @@ class Corrections {
   std::uint64_t short_exchanges_ = 0;  // Lossy ones in a row.
 };
 
+// The workers that a plan must include.
+enum class Participation : std::uint8_t {
+  Useful,    // Only the workers that make the run faster.
+  Punctual,  // Each worker that can finish a small part without delaying the step.
+  All,       // Even a slow worker. Otherwise a load peak could make it sit out until a later trial.
+};
+
 struct UserChoices {
   bool merges = false;  // All workers merge, and make no exact steps. It requires could_merge().
   std::optional<std::uint64_t> merge_steps = {};  // Only the simulator fixes this interval.
@@ -93,8 +100,13 @@ struct UserChoices {
   bool has_sketches = false;
 
   bool could_merge() const { return !is_exact && !forces_sharing && code.empty() && !has_sketches; }
-  bool is_forced() const { return merges || forces_sharing || must_split; }
-  bool wants_all_workers() const { return is_forced() || !code.empty(); }
+  Participation participation() const {
+    if (merges) return Participation::Punctual;
+    return forces_sharing || must_split ? Participation::All : Participation::Useful;
+  }
+  bool wants_all_workers() const {
+    return participation() != Participation::Useful || !code.empty();
+  }
 };
 
 struct Situation {

@@ -331,9 +331,7 @@ std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
   std::optional<Plan> plan = run_.options.choose(situation_, candidates, current);
   if (!plan || plan->shares.size() == candidates.size() || !job_.is_at_start(run_.progress))
     return plan;
-  Situation together = situation_;
-  together.user.must_split = true;
-  const std::optional<Plan> joint = choose(together, candidates, {});
+  const std::optional<Plan> joint = choose_together(situation_, candidates);
   return joint && audits_.is_due(*joint, run_.progress.step()) ? joint : plan;
 }
 
