@@ -39,7 +39,8 @@ std::optional<Action> ScriptLoop::merge() {
   if (rounds_.advance())
     return script_.merger.has_tasks() ? std::optional(Action::Merge) : std::nullopt;
   const std::string why =
-      "the model is not finite after a local step; a smaller learning rate, or --exact, may help";
+      "the model is not finite after a local step; lower the learning rate, or train without "
+      "--merge";
   link_.out().send(kCoordinator, protocol::Failed{ExitCode::Failed, why});
   link_.stop(ExitCode::Failed, why);
   return Action::Over;

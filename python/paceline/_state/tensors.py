@@ -289,7 +289,7 @@ class FlatModel:
             raise InvalidArgument("no parameter of the model is trained", "set requires_grad")
         if complex_names := [self._aliases[weight][0] for weight in self.parameters if weight.is_complex()]:
             raise InvalidArgument(
-                f"Paceline cannot merge complex parameters: {', '.join(complex_names[:5])}",
+                f"Paceline cannot train complex parameters: {', '.join(complex_names[:5])}",
                 "store real numbers, and call torch.view_as_complex() in forward()",
             )
         self.names = [name for tensor, (name, _, _) in buffers.items() if tensor.is_floating_point()]
