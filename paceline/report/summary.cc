@@ -269,7 +269,8 @@ Json time_json(const core::RunTimes& times) {
     const double seconds = std::clamp(estimate, 0.0, left);
     left -= seconds;
     lost[name] = seconds;
-    if (seconds >= 0.01 * times.run) causes.push_back(cat(fixed(seconds, 1), " s ", words));
+    const std::string shown = fixed(seconds, 1);
+    if (seconds >= 0.01 * times.run && shown != "0.0") causes.push_back(cat(shown, " s ", words));
   };
   add("start", times.start, "at the start");
   add("exchange", times.exchange, "in exchanges");
@@ -283,7 +284,7 @@ Json time_json(const core::RunTimes& times) {
           {"alone_seconds", times.alone},
           {"possible_speedup", possible},
           {"lost_seconds", lost},
-          {"text", is_poor ? Json(line) : Json()}};
+          {"text", is_poor && !causes.empty() ? Json(line) : Json()}};
 }
 
 void add_line(std::vector<std::string>& lines, std::string label, const std::string& words) {

@@ -336,6 +336,16 @@ TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
   EXPECT_EQ(time["lost_seconds"]["start"], 2);
 }
 
+TEST(SummaryTest, NamesNoLostTimeThatRoundsToZero) {
+  core::RunStats stats;
+  stats.lockstep = {.speedup = 1,
+                    .times = {.run = 2, .alone = 2, .ideal = 1, .start = 0.93, .exchange = 0.04}};
+  EXPECT_EQ(training_json(demo(), stats)["time"]["text"],
+            "a speed-up of 2.00 was possible, but the run lost 0.9 s at the start");
+  stats.lockstep->times = {.run = 0.08, .alone = 0.08, .ideal = 0.04};
+  EXPECT_TRUE(training_json(demo(), stats)["time"]["text"].is_null());
+}
+
 TEST(SummaryTest, ARunWithoutTroubleEndsWithFiveLinesAtMost) {
   core::RunStats stats;
   stats.samples.applied = 8;
