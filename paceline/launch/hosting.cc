@@ -138,7 +138,8 @@ void invite(const Hosting& hosting, const std::vector<net::JoinToken>& keys) {
       needs_tunnel ? cat("only this machine, or a tunnel to it, can join the run", also, ". There")
                    : cat("other machines can join this run", also, ". On each");
   const std::string& words = *hosting.invitation;
-  notify(cat(who, ", type:\n    paceline join ", net::to_string(keys.front()),
+  const char* const gap = hosting.invitation_file.empty() ? "\n    " : " ";  // `--on` has no room.
+  notify(cat(who, ", type:", gap, "paceline join ", net::to_string(keys.front()),
              words.empty() ? "" : " ", words));
 }
 
@@ -307,8 +308,8 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
       model += "; if your script saves its own model, use that one";
     const auto main_host = remote_main_host(result.folder);
     if (main_host) model += cat("; the main script saves its files on ", *main_host);
-    // A calm run prints eight lines at most. The page and the plan take two of them. `--open` takes
-    // two for its invitation, and `--on` two for its hosts and their files.
+    // A calm run prints eight lines at most. The page and the plan take two of them, and a
+    // framework's notes up to two. `--open`, `--on` and `-np 0` take up to three.
     const bool invites = hosting.invitation || !hosting.invitation_file.empty();
     const std::size_t room = report::kClosingLines - (invites ? 1 : 0);
     for (const std::string& line :

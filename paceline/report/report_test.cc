@@ -154,7 +154,7 @@ TEST(ReportTest, TheEndOfTrainLeavesOneLineForTheModelAndHidesNoTrouble) {
   EXPECT_THAT(brief_text(run, "r.html"), HasSubstr("! worker 1: killed"));
   run.erase("failures");
   const std::string brief = brief_text(run, "r.html");
-  EXPECT_EQ(split(trim(brief), '\n').size(), kClosingLines - 1) << brief;
+  EXPECT_EQ(split(trim(brief), '\n').size(), 4U) << brief;
   EXPECT_THAT(brief, HasSubstr("88.90 %"));
 }
 

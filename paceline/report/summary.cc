@@ -450,11 +450,11 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
                                        std::size_t room) {
   const Json training = training_json(config, stats);
   const Assessment found = core::assess(stats);
+  std::string work = found.verdict ? work_text(stats, status) : "the run has completed no step";
+  const std::string speedup = speedup_text(training);
+  if (found.verdict && stats.workers.size() > 1 && !speedup.empty()) work += cat(", ", speedup);
   std::vector<std::string> lines;
-  add_line(lines,
-           "training:", found.verdict ? work_text(stats, status) : "the run has completed no step");
-  if (found.verdict && stats.workers.size() > 1)
-    add_line(lines, "speed-up:", speedup_text(training));
+  add_line(lines, "training:", work);
 
   constexpr std::size_t kVerdictAndModel = 2;
   const auto add_detail = [&](const char* label, const std::string& words) {

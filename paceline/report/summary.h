@@ -57,8 +57,8 @@ std::vector<std::string> alert_lines(const Json& training);
 // Returns the time from the first release until now, or until the last update if training is over.
 double training_seconds(const core::RunStats& stats);
 
-// A run in which nothing went wrong ends with at most this number of lines.
-constexpr std::size_t kClosingLines = 5;
+// A script's run in which nothing went wrong ends with at most this number of lines.
+constexpr std::size_t kClosingLines = 4;
 // Returns the labelled lines with which a script's run ends. `model` says where the model is.
 // `status` is the last status of the run. The details "code:" and "time:" appear only if they fit
 // into `room` lines. Lines about trouble always appear, and do not count.

@@ -295,13 +295,14 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   EXPECT_EQ(training_json(demo(), stats)["unchecked"][1]["kind"], "slicing");
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
               testing::ElementsAre(
-                  "training: 2 workers trained 8 steps in 0.0 s (shares of the work: 75 %, 25 %)",
-                  "speed-up: at most 1.50 times as fast as the fastest machine alone",
+                  "training: 2 workers trained 8 steps in 0.0 s (shares of the work: 75 %, 25 %), "
+                  "at most 1.50 times as fast as the fastest machine alone",
                   "verdict:  different from the result of one machine", "reason:   it differs",
                   "doubt:    it may count. Do that", "doubt:    why", "model:    m"));
   stats.workers[0].applied.samples = 300;
   EXPECT_EQ(outcome_lines(demo(), stats, "m", {{"batches_per_step", 2}}).front(),
-            "training: 1 of 2 workers trained 4 steps in 0.0 s");
+            "training: 1 of 2 workers trained 4 steps in 0.0 s, "
+            "at most 1.50 times as fast as the fastest machine alone");
 }
 
 TEST(SummaryTest, TheVerdictSaysWhatTheRunHasChecked) {
@@ -346,7 +347,7 @@ TEST(SummaryTest, NamesNoLostTimeThatRoundsToZero) {
   EXPECT_TRUE(training_json(demo(), stats)["time"]["text"].is_null());
 }
 
-TEST(SummaryTest, ARunWithoutTroubleEndsWithFiveLinesAtMost) {
+TEST(SummaryTest, ARunWithoutTroubleEndsWithFourLinesAtMost) {
   core::RunStats stats;
   stats.samples.applied = 8;
   stats.workers = {{.applied = {.samples = 3}}, {.applied = {.samples = 1}}};
@@ -359,8 +360,8 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithFiveLinesAtMost) {
   };
   for (const char* kind : {"batch_norm", "local_steps", "whole_batches", "policy"}) {
     stats.lockstep->differences = {{kind, "why"}};
-    EXPECT_EQ(labels(kClosingLines), "training:speed-up:time:verdict:model:") << kind;
-    EXPECT_EQ(labels(kClosingLines - 1), "training:speed-up:verdict:model:") << kind;
+    EXPECT_EQ(labels(kClosingLines), "training:time:verdict:model:") << kind;
+    EXPECT_EQ(labels(kClosingLines - 1), "training:verdict:model:") << kind;
   }
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
               testing::Contains("verdict:  different from the result of one machine; why"));

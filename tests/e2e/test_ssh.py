@@ -165,7 +165,8 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     for pid in home:
         os.kill(pid, signal.SIGCONT)
     assert first.wait(60) == 0, said()
-    assert capfd.readouterr().out == "out\n" and "\n[box] error\n" in said() and ("decide the weights" in said()) == (trust == "owner")
+    assert capfd.readouterr().out == "out\n" and "\n[box] error\n" in said()
+    assert said().count("decide the weights") == int(trust == "owner"), said()
     assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
     assert next(project.glob("runs/*-box/config.toml")).read_text() == (project / "runs/latest/config.toml").read_text()
     assert not (project / "result").exists() and "may be old" not in said()
@@ -176,12 +177,12 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 
-def test_all_hosts_that_keep_files_share_the_last_of_five_lines(project):
+def test_all_hosts_that_keep_files_share_the_last_of_four_lines(project):
     (project / "train.py").write_text(SCRIPT.replace("epochs(100_000)", "epochs(1)"))
     first, said = start(project, "box,twin", ODD, "--min-machines", "3", "--exact", "--split-batches", "on")
     assert first.wait(120) == 0, said()
     lines = said()[said().index("paceline: training:") :].splitlines()
-    assert len(lines) <= 5, said()
+    assert len(lines) <= 4, said()
     assert re.search("keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]), said()
     assert "twin: starts, through the SSH tunnel" in (project / "runs/latest/logs/ssh.log").read_text()
     calm_runs.check_lines(said(), project / "runs/latest")

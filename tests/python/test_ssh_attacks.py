@@ -191,7 +191,7 @@ def test_a_progress_bar_appears_at_once_and_routine_notices_never(capfd):
             assert capfd.readouterr().out == f"\r[box] {text[1:]}"
 
     Output("box", has_errors=False).follow(types.SimpleNamespace(follow=chunks))
-    show(err=["paceline: joined the", " run 1\n"])
+    show(err=["paceline: joined the", " run 1\n", "paceline: worker 0 on this machine is the main worker from now on: its script\n"])
     assert capfd.readouterr().err == ""
 
 
