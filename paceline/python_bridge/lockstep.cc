@@ -209,7 +209,7 @@ class SharedWorker {
     use([&](Worker& worker) {
       const auto of_one = static_cast<std::uint64_t>(step_floor_.count()) / worker.script().units;
       for (const protocol::Audit::Task& task : worker.script().assignment.audit.tasks) {
-        if (task.index == answer.task)
+        if (task.index == answer.task && answer.nanoseconds > 0)
           answer.nanoseconds = std::max(answer.nanoseconds, of_one * task.range.count);
       }
       worker.link().send(std::move(answer));

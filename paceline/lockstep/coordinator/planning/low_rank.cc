@@ -36,6 +36,10 @@ void LowRank::take(const protocol::Report& report) {
   if (!report.high_ranks.empty()) publish();
 }
 
+void LowRank::take(const protocol::Projection& reading) {
+  if (!reading.entries.empty()) is_promising_ = reading.has_low_rank;
+}
+
 void LowRank::end_round(bool had_gradients, std::span<const Candidate> workers) {
   if (had_gradients && (steps_ == 0 || can_fail())) ++steps_;
   publish();

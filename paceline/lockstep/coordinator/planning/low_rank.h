@@ -16,7 +16,7 @@ class LowRank {
   LowRank(const RunState& run, Job& job);
 
   void take(const protocol::Report& report);
-  void take(const protocol::Projection& reading) { is_promising_ = reading.has_low_rank; }
+  void take(const protocol::Projection& reading);
   void end_round(bool had_gradients, std::span<const Candidate> workers);
   // Returns a plan without a code while the first ranks need a test, or else null.
   std::optional<Plan> test_plan(std::span<const Candidate> candidates) const;
