@@ -507,9 +507,9 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
   const auto is_trusted = [&](const auto& share) { return run_.machines.is_trusted(share.first); };
   if (std::ranges::any_of(plan_.shares, is_trusted)) return;
   if (!run_.machines.is_trusted(main)) return;  // The agent has warned when it named that worker.
-  run_.findings.take({protocol::Finding::Effect::Note, "foreign_weights",
-                      "only other machines train now, so they decide the weights. Under --trust "
-                      "owner, this machine still leads the run and keeps the checkpoints"});
+  run_.findings.warn_once(
+      "only other machines train now, so they decide the weights. Under --trust "
+      "owner, this machine still leads the run and keeps the checkpoints");
 }
 
 // ---- what the user hears ----

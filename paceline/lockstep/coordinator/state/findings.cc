@@ -30,6 +30,10 @@ void Findings::take(const protocol::Finding& finding) {
   }
 }
 
+void Findings::warn_once(const std::string& text) {
+  if (warnings_.insert(text).second) out_.log(Level::Warning, text);
+}
+
 // The user has seen the texts already.
 void Findings::begin_phase() {
   has_merged_ = false;

@@ -24,6 +24,8 @@ class Findings {
   void take_if_any(const std::optional<protocol::Finding>& finding) {
     if (finding) take(*finding);
   }
+  // Shows a fixed text of the coordinator. Unlike a Note, no worker can suppress it.
+  void warn_once(const std::string& text);
   // Call it when the run would go on without a late worker. The first refusal says why.
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }
@@ -39,6 +41,7 @@ class Findings {
   Outbox& out_;
   Metrics& metrics_;
   std::set<std::pair<protocol::Finding::Effect, std::string>> seen_;
+  std::set<std::string> warnings_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
   std::optional<protocol::Finding> harm_of_merges_;
   std::optional<std::string> why_no_servers_;
