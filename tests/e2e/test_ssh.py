@@ -177,6 +177,14 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     wait_for("the end of all processes", lambda: not processes(tmp_path))
 
 
+def test_a_first_machine_without_a_worker_prints_few_lines(project):
+    (project / "train.py").write_text(SCRIPT.replace("epochs(100_000)", "epochs(1)"))
+    first, said = start(project, "box", ODD, "-np", "0", "--trust", "owner")
+    assert first.wait(120) == 0, said()
+    assert said().count("is the main worker") == 1, said()
+    calm_runs.check_lines(said(), project / "runs/latest")
+
+
 def test_all_hosts_that_keep_files_share_the_last_of_four_lines(project):
     (project / "train.py").write_text(SCRIPT.replace("epochs(100_000)", "epochs(1)"))
     first, said = start(project, "box,twin", ODD, "--min-machines", "3", "--exact", "--split-batches", "on")
