@@ -19,10 +19,13 @@ void Quorum::postpone(Duration time) {
 
 std::optional<Stop> Quorum::await_workers(Outbox& out) {
   const std::string limit = cat(fixed(to_seconds(options_.timeout), 0), " s");
-  if (!empty_since_) {
-    empty_since_ = out.now();
+  // The invitation, or the set-up of the hosts, has just told the user what the run waits for.
+  if (!empty_since_) empty_since_ = told_at_ = out.now();
+  if (out.now() - told_at_ >= kRepeatQuorumNotice) {
+    told_at_ = out.now();
     out.log(Level::Warning,
-            cat("this machine runs no script, and waits up to ", limit, " for another"));
+            cat("still waiting for another machine after ", seconds_text(out.now() - *empty_since_),
+                " (up to ", limit, "), because this machine runs no script"));
   }
   if (out.now() - *empty_since_ < options_.timeout) return std::nullopt;
   return Stop{ExitCode::Failed, cat("no machine has joined within ", limit,

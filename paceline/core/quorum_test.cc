@@ -27,6 +27,16 @@ class QuorumTest : public ::testing::Test {
   std::set<std::uint32_t> ready_;
 };
 
+TEST_F(QuorumTest, AMachineWithoutWorkersMentionsOnlyALongWait) {
+  Quorum quorum({.timeout = std::chrono::seconds(100)}, machines_);
+  for (const int second : {500, 559, 560, 561}) {
+    out_.begin(std::chrono::seconds(second), outputs_);
+    EXPECT_FALSE(quorum.await_workers(out_));
+  }
+  ASSERT_EQ(outputs_.size(), 1U);
+  EXPECT_THAT(said(), ::testing::StartsWith("still waiting for another machine after 60 s"));
+}
+
 TEST_F(QuorumTest, CountsAMachineWhenAllItsLivingWorkersAreReady) {
   Quorum quorum({.machines = 3, .timeout = std::chrono::seconds(100)}, machines_);
   add_machine(2);
