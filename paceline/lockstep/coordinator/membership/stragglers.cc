@@ -12,6 +12,10 @@ namespace {
 
 // Shortest timeout. A busy operating system may keep a healthy process from its core for this long.
 constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
+// Only a takeover shows that the jitter is too large, and a large jitter prevents takeovers. So it
+// expires when both of these have passed without one. Learning it again then costs little.
+constexpr Duration kJitterLifetime = std::chrono::minutes(1);
+constexpr std::uint64_t kJitterSteps = 100;
 constexpr double kWarmUpSeconds = 5;     // Allowance for the first steps of a worker.
 constexpr double kAuditSeconds = 1;      // Allowance for copying weights and restarting a loader.
 constexpr double kSlowerCompiler = 3;    // Allowance relative to the longest warm-up so far.
@@ -43,6 +47,7 @@ bool Stragglers::is_overdue(std::optional<Wait> wait) {
     return false;
   }
   if (!timer_ || timer_->wait != *wait) {
+    if (now >= expiry_.time && run_.progress.step() >= expiry_.step) jitter_ = kLeastJitter;
     const bool goes_on = timer_ && !timer_->wait.is_in_step && timer_->wait.place == wait->place;
     timer_ = {std::move(*wait), now, goes_on ? timer_->first_since : now};
   }
@@ -167,6 +172,7 @@ void Stragglers::begin_stall(const Wait& wait) {
   const Time now = run_.out.now();
   PACELINE_CHECK(!wait.awaited.empty(), "somebody is late");
   const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
+  expiry_ = {since + kJitterLifetime, run_.progress.step() + kJitterSteps};
   Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
   stall.cost = (now - since + from_seconds(longest_work(wait))) / std::ssize(wait.awaited);
   for (const auto& [worker, worked] : wait.ready) {

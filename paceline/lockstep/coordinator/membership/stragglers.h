@@ -66,6 +66,10 @@ class Stragglers {
     Time first_since{};  // Start of the first wait for workers that the step does not need.
     std::optional<Time> deadline = {};  // Most waits end before it is worth computing.
   };
+  struct Expiry {
+    Time time{};
+    std::uint64_t step = 0;
+  };
   struct Record {
     std::optional<Time> away_since;
     Duration waited{};        // The others' wait before its last stall.
@@ -85,6 +89,7 @@ class Stragglers {
   std::optional<Timer> timer_;
   Time wakes_{};
   Duration jitter_;     // Delay that is no sign of a stall.
+  Expiry expiry_;       // When `jitter_` falls back to its least value.
   double caution_ = 1;  // Share of the price for which the run waits.
   std::map<WorkerId, Record> records_;
 };

@@ -29,4 +29,25 @@ TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker)
   EXPECT_EQ(milliseconds_waited(), 1000);
 }
 
+TEST_F(StragglersTest, ANearMissLengthensTheWaitsOnlyForAWhile) {
+  for (const WorkerId worker : run.roster.present()) measure(worker);
+  job.plan.step_seconds = 0.04;
+  const Wait step{
+      .ready = {{kMain, 0.04}, {kSecond, 0.04}}, .awaited = {kThird}, .is_in_step = true};
+  const auto is_late_after = [&](Duration time) {
+    stragglers.is_overdue(std::nullopt);
+    stragglers.is_overdue(step);
+    wait(time);
+    return stragglers.is_overdue(step);
+  };
+  ASSERT_TRUE(is_late_after(seconds(3)));
+  stragglers.begin_stall(step);
+  wait(seconds(2));
+  stragglers.reported(kThird);
+  wait(seconds(60));
+  EXPECT_FALSE(is_late_after(seconds(1)));
+  run.move_to(at_step(105).position);
+  EXPECT_TRUE(is_late_after(seconds(1)));
+}
+
 }  // namespace paceline::core::lockstep::stragglers_test
