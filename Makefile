@@ -71,7 +71,7 @@ dist:
 # This runs the C++ tests of the preset, and the Python tests without the mark `full`.
 PRESET = quick
 BESIDE_PIP_quick = -- $(call compile_early,paceline_native)
-TOOLS_release = paceline-swarm no_codes_check
+TOOLS_release = paceline-swarm
 test:
 	@tools/setup test $(BESIDE_PIP_$(PRESET))
 	@$(call configure,$(PRESET))
