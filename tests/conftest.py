@@ -24,7 +24,6 @@ from dataclasses import dataclass
 
 import pytest
 from hosts import ENVIRONMENT, Hosts, is_permitted
-from run_budget import RunBudget
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 BIN = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve()
@@ -399,10 +398,6 @@ def hosts(request):
     """Three hosts, or as many as an indirect parameter says."""
     with Hosts(getattr(request, "param", 3)) as made:
         yield made
-
-
-def pytest_configure(config):
-    config.pluginmanager.register(RunBudget())
 
 
 def pytest_collection_modifyitems(config, items):
