@@ -24,7 +24,6 @@ dependencies:
   - cli11
   - cpp-expected
   - eigen=3.4
-  - jemalloc
   - libboost-headers
   - nlohmann_json
   - openssl=3

@@ -12,9 +12,10 @@ paceline_module(lab DEPS cli compare native page ONLY ${commands} LINK $<BUILD_I
 
 paceline_program(paceline-lab main.cc)
 target_link_libraries(paceline-lab PRIVATE paceline_lab)
-# Sanitizers have their own malloc. A build of jemalloc fits only one size of pages.
-if(NOT PACELINE_SANITIZE AND NOT wheel_libraries)
-  find_library(JEMALLOC jemalloc REQUIRED)
+# jemalloc is optional, and makes large simulations faster. Sanitizers have their own malloc, and a
+# portable wheel cannot have it because a build of jemalloc fits only one page size.
+find_library(JEMALLOC jemalloc)
+if(JEMALLOC AND NOT PACELINE_SANITIZE AND NOT wheel_libraries)
   target_sources(paceline-lab PRIVATE jemalloc_settings.cc)
   target_link_libraries(paceline-lab PRIVATE ${JEMALLOC})
 endif()
