@@ -102,28 +102,6 @@ def resnet(steps: int) -> Trainer:
     return trainer_of(model, image_data(64 * steps + 256, size=64, channels=3), 256, settings(steps, rate=1e-3, batch=64))
 
 
-class Vgg(nn.Module):
-    def __init__(self) -> None:
-        super().__init__()
-        layers, channels = [], 3
-        for width, depth in ((64, 2), (128, 2), (256, 3), (512, 3), (512, 3)):
-            for _ in range(depth):
-                layers += [nn.Conv2d(channels, width, 3, padding=1), nn.ReLU()]
-                nn.init.kaiming_normal_(layers[-2].weight)
-                channels = width
-            layers.append(nn.MaxPool2d(2))
-        dense = [nn.Linear(25088, 4096), nn.ReLU(), nn.Linear(4096, 4096), nn.ReLU(), nn.Linear(4096, 10)]
-        self.body = nn.Sequential(*layers, nn.AdaptiveAvgPool2d(7), nn.Flatten(), *dense)
-
-    def forward(self, pixel_values: torch.Tensor, labels: torch.Tensor) -> dict:
-        return {"loss": nn.functional.cross_entropy(self.body(pixel_values), labels)}
-
-
-def vgg(steps: int) -> Trainer:
-    options = settings(steps, rate=3e-3, batch=32) | {"optim": "sgd", "max_grad_norm": 0}
-    return trainer_of(Vgg(), image_data(32 * steps + 64, size=64, channels=3), 64, options)
-
-
 # ---- jobs that also evaluate and save ----
 
 
@@ -207,7 +185,7 @@ def cnn(steps: int) -> Trainer:
     return trainer_of(model, image_data(128 * steps + held_out, size=28, channels=1), held_out, options, optimizers=(optimizer, None))
 
 
-TRAINERS = {job.__name__: job for job in (lora, gpt, resnet, vgg, sft, recipe, classify, contrastive, cnn)}
+TRAINERS = {job.__name__: job for job in (lora, gpt, resnet, sft, recipe, classify, contrastive, cnn)}
 
 if __name__ == "__main__":
     main(sys.argv[1], int(sys.argv[2]))

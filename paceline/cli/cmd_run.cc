@@ -90,7 +90,7 @@ Result<launch::Hosting> plan_first(launch::RunArgs args, const launch::JobSchedu
                 cat(before->run.resume, " trained ",
                     before->is_lockstep() ? "in lockstep" : "on the parameter server",
                     ", and a resumed run keeps its engine"),
-                "leave out --sync", "--resume");
+                "leave out --sync and --code", "--resume");
   }
   auto run = port_of(args, *config, scheduler);
   if (!run) return fail(run.error());

@@ -247,7 +247,6 @@ struct RunTimes {
 struct LockstepStats {
   protocol::Mode mode = protocol::Mode::Alone;
   std::string reason = {};  // One sentence on what the run has chosen, and why.
-  std::string code = {};    // The gradient code in use.
   // Speed-up over the fastest worker alone, or null without a timed whole step. It is an upper
   // bound for the speed-up of learning if there are `differences`.
   std::optional<double> speedup = {};
@@ -258,7 +257,6 @@ struct LockstepStats {
   std::vector<Stall> stalls = {};    // The newest 64. WorkerStats::late counts all.
   std::vector<Difference> differences = {};
   std::vector<Difference> unchecked = {};  // Possible differences that no check has decided.
-  std::string advice = {};  // Set if a low-rank code would suit the model and the links.
   RunTimes times = {};
   protocol::PartRule rule = {};
   AuditStats audits = {};

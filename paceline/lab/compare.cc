@@ -181,7 +181,7 @@ class Job {
       return fail(Code::InvalidArgument, "split has no policy, so it makes no decisions",
                   "leave out --decisions or split");
     }
-    return run_split(scenario, *parse_split(scenario.policy, scenario.run.workers), options);
+    return run_split(scenario, *parse_split(scenario.policy), options);
   }
 
   sim::Scenario scenario_with(const Sources& sources) {
@@ -375,7 +375,7 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
     return code->spec();
   }
   if (is_split(candidate.policy)) {
-    return parse_split(candidate.policy, workers).map(&SplitOptions::spec);
+    return parse_split(candidate.policy).map(&SplitOptions::spec);
   }
   if (const std::size_t at = candidate.policy.find("merge="); at != std::string::npos) {
     return fail(Code::InvalidArgument, cat("'", candidate.policy, "': a policy makes no merges"),
@@ -415,10 +415,7 @@ Result<Comparison> compare(const Experiment& experiment, const Machine& machine)
   if (!spellings) return fail(spellings.error());
   for (std::size_t c = 0; c < spellings->size(); ++c) {
     std::string& spelling = (*spellings)[c];
-    const std::string code =
-        is_split(spelling) ? parse_split(spelling, comparison.workers).value_or(SplitOptions{}).code
-                           : spelling;
-    if (coding::is_low_rank(code) && !experiment.training) {
+    if (coding::is_low_rank(spelling) && !experiment.training) {
       return fail(Code::InvalidArgument,
                   cat("'", spelling, "' has no layers to sketch where nothing is trained"),
                   "give a configuration with --train, or compare the code in its parentheses");

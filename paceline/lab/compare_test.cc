@@ -283,31 +283,6 @@ TEST(Split, TakesOverFromWorkersThatStall) {
   EXPECT_GT(policies.at(0).outcomes[0].seconds, 1.1 * policies.at(1).outcomes[0].seconds);
 }
 
-// The cases are cells of the map in bench/simulated/straggler_map.py.
-TEST(Split, ACodeWinsOnlyWithFrequentStallsAndALongRoundTrip) {
-  struct Case {
-    double round_trip, every, length;
-    bool wins;
-  };
-  for (const Case& each :
-       {Case{0.1, 1, 0.4, true}, Case{0.001, 1, 0.1, false}, Case{0.001, 16, 2, false}}) {
-    SCOPED_TRACE(each.length);
-    Experiment experiment = plain({"split:force_sharing=true", "split:code=grouped:s=1"});
-    experiment.steps = 40;
-    experiment.cluster = equal_cluster(12);
-    experiment.cluster.parameters = 100;
-    experiment.cluster.network.latency = from_seconds(each.round_trip / 2);
-    for (WorkerSpec& worker : experiment.cluster.workers) {
-      worker.speed = {.step = from_seconds(1.2),
-                      .stalls = {from_seconds(each.every), from_seconds(each.length)}};
-    }
-    experiment.cluster.workers[0].speed.stalls = {};
-    const auto policies = compared(experiment).policies;
-    const Outcome& uncoded = policies.at(0).outcomes[0];
-    EXPECT_EQ(policies.at(1).outcomes[0].seconds < uncoded.seconds, each.wins);
-  }
-}
-
 TEST(Split, RefusesAClusterThatIsTooLarge) {
   Experiment experiment = plain({"split"});
   experiment.cluster = equal_cluster(65);
@@ -403,10 +378,8 @@ TEST(Spelling, SplitHasTheOptionsOfARun) {
               ElementsAre("split", "bsp", "split:merge=true,merge_steps=8"));
   EXPECT_EQ(spelling_of({.policy = "split,merge=true,merge_steps=8"}, 4),
             "split:merge=true,merge_steps=8");
-  const auto coded = split_candidates("split:code=grouped:s=1,d=3,take_over=false,frc:s=1");
-  EXPECT_EQ(spelling_of({.policy = coded->at(0)}, 4), "split:take_over=false,code=grouped:s=1,d=3");
-  for (const char* wrong : {"split:3", "split:take_over", "split:code=", "split:code=bsp",
-                            "split:merge_steps=2", "split:merge=true,code=frc:s=1"}) {
+  for (const char* wrong : {"split:3", "split:take_over", "split:code=frc:s=1",
+                            "split:merge_steps=2", "split:merge=true,force_sharing=true"}) {
     EXPECT_FALSE(spelling_of({.policy = wrong}, 4)) << wrong;
   }
 }

@@ -9,7 +9,6 @@
 #include "paceline/algo/sync/limits.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
-#include "paceline/lockstep/exchange/coded.h"
 #include "paceline/parameter_server/push/model_trainer.h"
 #include "paceline/parameter_server/shards.h"
 #include "paceline/protocol/validate.h"
@@ -216,11 +215,10 @@ std::string SplitOptions::spec() const {
   if (merge_steps) options.push_back(cat("merge_steps=", *merge_steps));
   if (forces_sharing) options.emplace_back("force_sharing=true");
   if (!takes_over) options.emplace_back("take_over=false");
-  if (!code.empty()) options.push_back(cat("code=", code));
   return cat(kSplit, options.empty() ? "" : ":", join(options, ","));
 }
 
-Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers) {
+Result<SplitOptions> parse_split(std::string_view text) {
   SplitOptions options;
   const std::size_t name = text.find_first_of(":,");
   if (name == text.npos) return options;
@@ -242,23 +240,20 @@ Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers) {
     } else if (switches.contains(key)) {
       if (value != "true" && value != "false") return refuse("give true or false");
       *switches.at(key) = value == "true";
-    } else if (key == "code" && !value.empty()) {
-      options.code = value;
-    } else if (!options.code.empty()) {
-      options.code += cat(",", option);
-    } else {
+    } else if (key == "code") {
       return refuse(
-          "use merge=true, merge_steps=H, force_sharing=true, take_over=false or code=CODE");
+          "gradient codes run on the parameter server. Name the code alone, such as frc:s=1");
+    } else {
+      return refuse("use merge=true, merge_steps=H, force_sharing=true or take_over=false");
     }
   }
   if (options.merge_steps && !options.merges)
     return fail(Code::InvalidArgument, cat("'", text, "' makes no merges"), "add merge=true");
-  if (options.merges && (options.forces_sharing || !options.code.empty())) {
+  if (options.merges && options.forces_sharing) {
     return fail(Code::InvalidArgument, cat("'", text, "' asks for merges and for exact steps"),
                 "leave one of them out");
   }
-  if (options.code.empty()) return options;
-  return core::lockstep::check_code(options.code, workers).map([&] { return options; });
+  return options;
 }
 
 Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptions& split,
@@ -287,7 +282,6 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptio
   if (split.merges && !split.merge_steps) workload.run.compression = Compression::Sparse;
   workload.run.forces_sharing = split.forces_sharing;
   workload.run.takes_over = split.takes_over;
-  workload.run.code = split.code;
   SourceLearner learner(workload, source, std::move(*optimizer), options);
   const sim::SimOptions watched{.tap = std::bind_front(&SourceLearner::see, &learner),
                                 .progress = options.progress};

@@ -19,13 +19,12 @@ struct SplitOptions {
   std::optional<std::uint64_t> merge_steps = {};
   bool forces_sharing = false;
   bool takes_over = true;
-  std::string code = {};
 
   std::string spec() const;  // Without the defaults.
 };
 
-// Parses "split", "split,merge=true", "split:take_over=false" or "split:code=grouped:s=1,d=3".
-Result<SplitOptions> parse_split(std::string_view text, std::uint32_t workers);
+// Parses "split", "split,merge=true" or "split:take_over=false".
+Result<SplitOptions> parse_split(std::string_view text);
 
 // Trains the scenario's model with the lockstep roles, as `paceline run` trains a script. Each
 // worker has a host of its own, and the scenario's servers stay unused. With `options.source`, a

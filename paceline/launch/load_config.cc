@@ -7,7 +7,6 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/python.h"
-#include "paceline/lockstep/exchange/coded.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/checkpoint.h"
@@ -70,10 +69,6 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
 }
 
 Status check_names(const store::RunSpec& config, Workers workers) {
-  if (config.code.scheme != "none" && config.is_lockstep()) {
-    const Status ok = core::lockstep::check_code(config.code.scheme, config.cluster.workers);
-    return ok ? ok : fail(Code::InvalidArgument, ok.error().what, ok.error().fix, "code.scheme");
-  }
   if (config.code.scheme != "none") {
     if (const auto plan = plan_code(config, workers); !plan) return fail(plan.error());
   }
@@ -129,14 +124,6 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
   return {};
 }
 
-// A C++ model under a code needs bsp, so --code replaces the file's policy. A policy on the command
-// line comes later, and wins.
-bool code_implies_bsp(const ConfigArgs& args, const std::string& file) {
-  if (!args.code || trim(*args.code) == "none") return false;
-  const auto written = store::read_run_spec(file);
-  return !written || !written->is_script();
-}
-
 }  // namespace
 
 Status check_data(const store::RunSpec& config) {
@@ -154,7 +141,9 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
                   cat("type: paceline run --resume RUN ", config.model.name), "model.script");
     }
     if (auto ok = args.config.empty() ? check_named_again(config, args) : Status{}; !ok) return ok;
-    if (auto ok = check_names(config, workers); !ok) return ok;
+    // A script's code may need workers that join later.
+    if (auto ok = check_names(config, config.is_script() ? Workers::MayGrow : workers); !ok)
+      return ok;
     if (config.is_lockstep()) return {};
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
     if (!fits && workers == Workers::Fixed) return fail_at(fits.error(), "sync.policy");
@@ -172,7 +161,9 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
     if (args.config.empty()) implied.push_back({"cluster.min_machines", "1", "--resume"});
     if (args.config.empty()) implied.push_back({"run.dir", saved->run.dir, "--resume"});
   }
-  if (code_implies_bsp(args, file)) implied.push_back({"sync.policy", "bsp", "--code"});
+  // A code needs bsp, so --code replaces the file's policy. A policy on the command line comes
+  // later, and wins.
+  if (args.code && trim(*args.code) != "none") implied.push_back({"sync.policy", "bsp", "--code"});
   return completed(args, std::move(implied), [&](const auto& overrides) {
     return store::read_run_spec(file, overrides, check);
   });

@@ -6,7 +6,7 @@
 
 namespace paceline::core::lockstep {
 
-// The vote of a worker whose vector or code word counts in an exchange.
+// The vote of a worker whose vector counts in an exchange.
 struct Ballot {
   protocol::Vote vote;
   double weight = 0;  // From the worker's Offer.

@@ -106,11 +106,10 @@ struct Probe {
 enum class Mode : std::uint8_t {
   Alone,  // One worker trains whole batches, and nothing travels.
   Exact,  // The workers add their gradients after each backward pass.
-  Coded,  // The same, with redundant partitions under a gradient code.
   Local,  // Each worker makes every step on its part. A merge follows each round.
 };
 
-// A worker computes these positions in that step. Under a code each part is one partition.
+// A worker computes these positions in that step.
 struct Part {
   std::uint64_t step = 0;
   Range range;
@@ -291,7 +290,6 @@ struct Projection {
   double tolerance = 0;             // Relative error of rounding that no layer has amplified.
   std::uint64_t draws = 0;          // Hash of the random generators after the pass.
   std::uint64_t nanoseconds = 0;
-  bool has_low_rank = false;  // Most weights are in layers that get one row for each sample.
   double roundoff = 0;  // Unit roundoff of the pass's coarsest arithmetic, or 0 from float32 on.
   std::uint64_t shapes = 0;  // Hash of the sizes of the layers' inputs.
   bool operator==(const Projection&) const = default;
@@ -321,9 +319,6 @@ struct Assign {
   std::vector<Part> parts;    // Sorted by step.
   std::vector<Range> covers;  // Positions that all workers together compute.
   Encoding encoding = {};
-  Coding coding = {};
-  std::uint32_t slot = 0;                 // The worker's number in the code.
-  std::vector<std::uint32_t> ranks = {};  // [tensors] Under a low-rank code. 0 means no sketch.
   std::uint64_t epoch = 0;  // Only a script whose loop is in this epoch may train the round.
   // Largest norm of a gradient that the worker applies in a step without an exchange.
   std::optional<double> limit = {};
@@ -391,7 +386,7 @@ struct Bucket {
   double norm = 0;            // In the last bucket, the vector's norm without header and buffers.
   std::uint32_t attempt = 0;  // From the route, like the next field.
   std::uint32_t workers = 1;
-  BucketFormat format = {};     // Not set for a code word.
+  BucketFormat format = {};
   bool is_pinned = false;       // The worker cannot abort its step.
   std::uint64_t base = 0;       // In a merge, the id of the weights from which the change counts.
   std::uint64_t committed = 0;  // Id of the worker's last committed attempt, for error feedback.
@@ -556,7 +551,6 @@ struct Report {
   std::uint64_t overhead_nanoseconds = 0;
   std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.
   std::uint64_t sync_step = 0;  // Next step before which the script validates or saves, or 0.
-  std::vector<std::uint32_t> high_ranks = {};  // Tensors whose sketches have failed their check.
   bool operator==(const Report&) const = default;
 };
 

@@ -77,7 +77,6 @@ json functions() {
   PACELINE_FUNCTION(paceline_lockstep_calibrated);
   PACELINE_FUNCTION(paceline_lockstep_vote);
   PACELINE_FUNCTION(paceline_lockstep_tally);
-  PACELINE_FUNCTION(paceline_lockstep_high_rank);
   PACELINE_FUNCTION(paceline_lockstep_may_apply);
   PACELINE_FUNCTION(paceline_lockstep_has_outcome);
   PACELINE_FUNCTION(paceline_lockstep_await_mean);

@@ -304,7 +304,7 @@ class SharedWorker {
     post(core::StopRequested{stop.exit_code, stop.why});
   }
 
-  // Under a gradient code the others may complete the exchange without this worker.
+  // The run may abort the step meanwhile, which ends the wait.
   void await_floor(bool is_in_exchange) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     while (step_floor_ != Duration{} && !ended_ && worker_->rounds().step()) {
@@ -382,12 +382,7 @@ Record record_of(const char* text) {
 
 std::string assignment_json(Worker& worker) {
   const core::lockstep::Assignment& assignment = worker.script().assignment;
-  json sketches = json::array();
-  for (const auto& [tensor, shape] : assignment.sketches)
-    sketches.push_back({{"tensor", tensor}, {"columns", shape.columns}, {"rows", shape.rows}});
   return json{{"step", assignment.step},
-              {"sketches", std::move(sketches)},
-              {"floats", worker.script().vector.size()},
               {"mode", report::to_string(assignment.mode)},
               {"is_extra", assignment.is_extra},
               {"is_screened", assignment.is_screened},
@@ -603,10 +598,6 @@ void paceline_lockstep_projection(const char* fields) {
 
 void paceline_lockstep_calibrated(std::uint32_t task, std::uint64_t nanoseconds) {
   shared->answer_task(paceline::protocol::Calibrated{task, nanoseconds});
-}
-
-void paceline_lockstep_high_rank(std::uint32_t tensor) {
-  shared->use([&](Worker& worker) { worker.script().high_ranks.insert(tensor); });
 }
 
 int paceline_lockstep_may_apply(double norm) {

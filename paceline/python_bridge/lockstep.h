@@ -51,8 +51,7 @@ int paceline_lockstep_base_role();
 //    "next_step": 7, "run_epoch": 0}
 //
 // The keys up to `rule` describe the last assignment, and `next_step` is the step of position().
-// The modes are "alone", "exact", "coded" and "local". `run_epoch` is 2^63 when the
-// training is over.
+// The modes are "alone", "exact" and "local". `run_epoch` is 2^63 when the training is over.
 const char* paceline_lockstep_assignment();
 paceline::script::StateBuffer* paceline_lockstep_restoring(int wants_model);  // or else the state
 void paceline_lockstep_share_decisions(const paceline::script::StateBuffer* decisions);
@@ -82,7 +81,6 @@ void paceline_lockstep_calibrated(std::uint32_t task, std::uint64_t nanoseconds)
 // A protocol::Vote and a protocol::Tally, as JSON (records.h).
 void paceline_lockstep_vote(const char* vote);
 const char* paceline_lockstep_tally();
-void paceline_lockstep_high_rank(std::uint32_t tensor);
 int paceline_lockstep_may_apply(double norm);
 int paceline_lockstep_has_outcome();  // Any thread may call it.
 int paceline_lockstep_await_mean(double* weight, double seconds);

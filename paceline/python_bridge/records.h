@@ -67,8 +67,7 @@ inline void from_json(const nlohmann::json& object, Projection::Entry& entry) {
   entry = {object.at("weight"), floats("gradient"), floats("buffers")};
 }
 
-PACELINE_RECORD(Projection, audit, task, entries, tolerance, draws, nanoseconds, has_low_rank,
-                roundoff, shapes)
+PACELINE_RECORD(Projection, audit, task, entries, tolerance, draws, nanoseconds, roundoff, shapes)
 
 #undef PACELINE_RECORD
 

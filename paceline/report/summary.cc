@@ -330,7 +330,7 @@ Json difference_json(const core::Difference& difference) {
 }  // namespace
 
 std::string_view to_string(protocol::Mode mode) {
-  constexpr std::string_view kNames[] = {"alone", "exact", "coded", "local"};
+  constexpr std::string_view kNames[] = {"alone", "exact", "local"};
   return kNames[static_cast<std::size_t>(mode)];
 }
 
@@ -358,7 +358,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["unchecked"] = list_of(found.unchecked, difference_json);
   out["mode"] = lockstep ? Json(to_string(lockstep->mode)) : Json();
   out["reason"] = lockstep ? or_null(std::string_view(lockstep->reason)) : Json();
-  out["code"] = lockstep && !lockstep->code.empty() ? lockstep->code : config.code.scheme;
+  out["code"] = config.code.scheme;
   const auto [pushed, pulled, plain] = stats.bytes;
   const Json saved = static_cast<std::int64_t>(plain - pushed);
   out["bytes"] = {{"pushed", pushed},
@@ -379,7 +379,6 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["repeated_steps"] = lockstep ? Json(lockstep->repeated_steps) : Json();
   out["stalls"] = lockstep ? list_of(lockstep->stalls, stall_json) : Json();
   out["lateness"] = lockstep ? list_of(stats.workers, lateness_json) : Json();
-  out["code_advice"] = lockstep ? or_null(lockstep->advice) : Json();
   out["policy_advice"] = policy_advice_json(config, stats);
   out["alerts"] = alerts_json(stats);
   return out;
@@ -408,7 +407,7 @@ std::string saved_bytes_text(const Json& training) {
 
 std::vector<std::string> remark_lines(const Json& training) {
   if (field(training, "mode").is_null()) return {};
-  std::vector<std::string> lines{stalls_text(training), printable(text(training, "code_advice")),
+  std::vector<std::string> lines{stalls_text(training),
                                  printable(text(field(training, "time"), "text"))};
   for (const Json& difference : list(training, "differences")) {
     const core::Difference reason{text(difference, "kind"), text(difference, "text")};

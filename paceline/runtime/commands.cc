@@ -2,7 +2,6 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
 
@@ -13,7 +12,6 @@ namespace {
 std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& spec,
                         const store::RunFolder& folder, const Programs& programs) {
   const std::string code = spec.code.scheme == "none" ? "" : spec.code.scheme;
-  const bool has_sketches = spec.is_lockstep() && coding::is_low_rank(code);
   const nlohmann::json worker = {
       {"rank", spawn.node.index},
       {"size", std::max(programs.size, spec.cluster.workers)},
@@ -23,7 +21,7 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
       {"is_main", spawn.is_main},
       {"policy", spec.sync.policy},
       {"split_batches", to_string(spec.sync.split_batches)},
-      {"code", has_sketches ? coding::without_sketches(code) : code},
+      {"code", code},
       {"accept_difference", spec.cluster.accept_difference},
       {"takes_paths", spec.cluster.trust == store::Trust::All || !programs.is_first_host},
       {"exact", spec.sync.exact},

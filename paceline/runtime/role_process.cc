@@ -151,7 +151,7 @@ struct Reporting {
     if (chosen.empty() || chosen == reason || now < quiet_until - kChoicesAtOnce * kChoiceEvery)
       return;
     reason = chosen;
-    std::string plan = cat(static_cast<int>(stats.lockstep->mode), stats.lockstep->code);
+    std::string plan = cat(static_cast<int>(stats.lockstep->mode));
     for (const core::WorkerStats& worker : stats.workers)
       plan += worker.share > 0                                    ? '+'
               : worker.state == core::WorkerStats::State::SitsOut ? '-'
@@ -258,7 +258,6 @@ Result<int> coordinate(RunProcess& process) {
                                 .takes_over = config.sync.take_over,
                                 .is_exact = config.sync.exact,
                                 .compression = config.sync.compression,
-                                .code = options.code,
                                 .timeouts = options.timeouts,
                                 .quorum = options.quorum,
                                 .checkpoints = options.checkpoints,

@@ -133,7 +133,10 @@ void each_key(C& config, const Visit& visit) {
             "Lockstep: the route of exact gradients. `collective`: NCCL or Gloo, without "
             "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},
         sync.exchange);
-  visit(Key{"code.scheme", "Gradient code: `none`, or one of `paceline list codes`."}, code.scheme);
+  visit(Key{"code.scheme",
+            "Gradient code: `none`, or one of `paceline list codes`. A code runs on the parameter "
+            "server with `bsp`."},
+        code.scheme);
   visit(Key{"cluster.workers",
             "Processes that compute gradients. The first machine of a script's run may have 0.",
             {0, 10'000}},

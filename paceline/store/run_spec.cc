@@ -409,11 +409,14 @@ Status check_parameter_server(const RunSpec& config) {
   if (const auto policy = sync::make_policy(given.policy); !policy) {
     return wrong(policy.error().what, policy.error().fix, "sync.policy");
   }
+  const bool has_code = config.code.scheme != "none";
+  const std::string other_engine =
+      config.is_script() ? cat("leave out ", has_code ? "--code and " : "", "--sync in a new run")
+                         : "train a script with `paceline run`";
   const auto lacks = [&](const char* feature, const char* key) {
-    return wrong(cat("the parameter server pushes every gradient, and has no ", feature),
-                 cat("leave this setting out, or ", config.is_script()
-                                                        ? "leave out --sync in a new run"
-                                                        : "train a script with `paceline run`"),
+    const char* const engine = has_code ? "a gradient code runs on the parameter server, which"
+                                        : "the parameter server pushes every gradient, and";
+    return wrong(cat(engine, " has no ", feature), cat("leave this setting out, or ", other_engine),
                  key);
   };
   if (given.merge) return lacks("merges", "sync.merge");
@@ -423,7 +426,7 @@ Status check_parameter_server(const RunSpec& config) {
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");
   if (compresses(given)) return lacks("compression", "sync.compression");
-  if (config.code.scheme == "none" || given.policy == "bsp") return {};
+  if (!has_code || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
                "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
 }
@@ -440,31 +443,13 @@ Status check_merge(const RunSpec& config) {
   };
   if (given.exact) return excludes("--exact", "sync.exact");
   if (given.force_sharing) return excludes("sync.force_sharing", "sync.force_sharing");
-  if (config.code.scheme != "none") return excludes("--code", "code.scheme");
   if (given.exchange == core::Transport::Collective)
     return excludes("--exchange collective", "sync.exchange");
   return {};
 }
 
-Status check_coded_steps(const RunSpec::Sync& given) {
-  if (given.split_batches == SplitBatches::Off) {
-    return wrong(
-        "a gradient code needs split batches",
-        "leave this setting out, or add --sync bsp to average the gradients of whole batches",
-        "sync.split_batches");
-  }
-  if (given.exchange == core::Transport::Collective)
-    return wrong("a collective carries no gradient code", "leave out --exchange", "sync.exchange");
-  if (compresses(given)) {
-    return wrong("a gradient code sends float32", "set sync.compression = \"float32\"",
-                 "sync.compression");
-  }
-  return {};
-}
-
 Status check_lockstep(const RunSpec& config) {
-  if (config.sync.merge) return check_merge(config);
-  return config.code.scheme == "none" ? Status{} : check_coded_steps(config.sync);
+  return config.sync.merge ? check_merge(config) : Status{};
 }
 
 Status check_cluster(const RunSpec& config) {
@@ -503,6 +488,8 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   for (const Override& override : overrides) {
     if (auto ok = read_override(override); !ok) return fail(ok.error());
   }
+  // Gradient codes exist only on the parameter server.
+  if (config_.is_lockstep() && config_.code.scheme != "none") config_.sync.policy = "bsp";
   resolve_policy_alias(config_.sync.policy);
   Status ok = check_train(config_);
   if (ok) ok = optim::check(config_.optimizer.config);

@@ -203,7 +203,7 @@ TEST(RunSpecTest, AScriptTakesItsBatchSizeFromItsLoader) {
   EXPECT_THAT(to_string(refused.error()), HasSubstr("must be 1 for a script"));
 }
 
-TEST(RunSpecTest, OnlyAPolicyGivesAScriptTheParameterServer) {
+TEST(RunSpecTest, OnlyAPolicyOrACodeGivesAScriptTheParameterServer) {
   const auto engine = [](std::vector<Override> options) -> std::string {
     RunSpec spec = script_defaults();
     spec.model.program = spec.model.script = "train.py";
@@ -215,17 +215,17 @@ TEST(RunSpecTest, OnlyAPolicyGivesAScriptTheParameterServer) {
   const Override bsp = set("sync.policy=bsp");
   const Override whole = set("sync.split_batches=off");
   EXPECT_EQ(engine({whole}), "lockstep");
-  EXPECT_EQ(engine({code}), "lockstep");
+  EXPECT_EQ(engine({code}), "servers");
   EXPECT_EQ(engine({set("sync.policy=elastic_bsp:15")}), "servers");
   EXPECT_EQ(engine({code, bsp}), "servers");
   for (const char* each : {"sync.merge=true", "sync.compression=bf16", "sync.take_over=false"}) {
     EXPECT_EQ(engine({set(each)}), "lockstep");
     EXPECT_THAT(engine({set(each), bsp}), HasSubstr("leave out --sync"));
+    EXPECT_THAT(engine({set(each), code}), HasSubstr("leave out --code"));
   }
   EXPECT_THAT(engine({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
-  EXPECT_THAT(engine({code, set("sync.merge=true")}), HasSubstr("--code allows no merges"));
   EXPECT_THAT(engine({set("sync.compression=sparse")}), HasSubstr("use float32 or bf16"));
-  EXPECT_THAT(engine({code, whole}), HasSubstr("needs split batches"));
+  EXPECT_EQ(engine({code, whole}), "servers");
   EXPECT_EQ(engine({set("sync.force_sharing=true"), set("sync.exact=true"), whole}), "lockstep");
 }
 

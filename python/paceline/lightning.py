@@ -271,7 +271,7 @@ class _Fit:
         return loss * work.factor(number)
 
     def after_optimizer_step(self) -> None:
-        """Callbacks and loggers must not take a dummy, a code's partition or an aborted step for a new step."""
+        """Callbacks and loggers must not take a dummy or an aborted step for a new step."""
         if self._iteration and not self._iteration[2].counts:
             self._loop.discount_step()
 

@@ -92,10 +92,10 @@ def test_a_plain_loop_gives_the_weights_of_one_process_with_three_waits_in_a_ste
     assert_few_waits(shared_steps(first, second))
 
 
-def test_a_code_with_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
+def test_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
     monkeypatch.setenv("PACELINE_BLOCKING_COPIES", "1")
-    summary, weights, *_ = train(tmp_path, "--code", "frc:s=1", on_cpu=[1])
-    assert summary["mode"] == "coded"
+    summary, weights, *_ = train(tmp_path, *FORCE_SHARING, on_cpu=[1])
+    assert summary["mode"] == "exact"
     assert_trained_as_alone(weights)
 
 

@@ -5,7 +5,7 @@ import runpy
 import calm_runs
 import pytest
 import torch
-from conftest import NO_TAKEOVER, run_script
+from conftest import run_script
 from test_split_batches import run
 
 SCRIPT = """
@@ -14,11 +14,11 @@ import torch
 import paceline
 
 torch.manual_seed(0)
-x = torch.randn(330, 96)
+x = torch.randn(336, 96)
 data = torch.utils.data.TensorDataset(x, x[:, :4].argmax(1))
 loader = torch.utils.data.DataLoader(data, batch_size=12, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
-optimizer = torch.optim.NAdam(model.parameters(), eps=1e-6)
+optimizer = torch.optim.Adam(model.parameters(), eps=1e-6)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.01, total_steps=56)
 paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
 killed = pathlib.Path("killed")
@@ -28,12 +28,9 @@ for epoch in range(2):
             killed.touch()
             os.kill(os.getpid(), signal.SIGKILL)
         torch.nn.functional.cross_entropy(model(inputs), labels).backward()
-        torch.nn.utils.clip_grad_norm_(model.parameters(), 0.5)
         optimizer.step()
         scheduler.step()
         optimizer.zero_grad()
-    if paceline.is_main():
-        next(iter(torch.utils.data.DataLoader(data)))  # A validation changes the order of the next epoch.
 if paceline.is_main():
     print(paceline.steps(), scheduler.last_epoch)
 """
@@ -48,13 +45,12 @@ if paceline.is_main():
     ],
 )
 def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
-    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", *NO_TAKEOVER)
+    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", engine=())
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
     shared, own = (torch.cat([state[name].flatten() for name in alone]) for state in (weights, alone))
     error = ((shared - own).norm() / own.norm()).item()
     print(f"{code}: error {error:.1e}, bytes {summary['bytes']}")  # pytest -s shows it
-    assert error < 1e-3 and printed == ["56", "56"] and summary["mode"] == "coded"
-    assert summary["verdict"] == ("similar" if "lowrank" in code else "same")
+    assert error < 1e-3 and printed == ["56", "56"] and summary["policy"] == "bsp"
     assert [failure["rank"] for failure in summary["failures"]] == [2]
 
 
@@ -77,10 +73,10 @@ for inputs in loader:
 @pytest.mark.full
 @pytest.mark.parametrize("code", ["lowrank", "lowrank(frc:s=1)"])
 def test_a_layer_whose_rank_grows_travels_plainly_and_the_result_stays_exact(tmp_path, code):
-    _, summary, weights = run(tmp_path, HIGH_RANK, "-n", 2, "--code", code, *NO_TAKEOVER)
+    _, summary, weights = run(tmp_path, HIGH_RANK, "-n", 2, "--code", code, engine=())
     torch.testing.assert_close(weights, runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict(), rtol=0, atol=1e-6)
     assert {layer["name"]: layer["rank"] for layer in summary["layers"]} == {"0.weight": 12, "1.weight": None, "3.weight": 12}
-    assert summary["exact"] and summary["bytes"]["saved"] > 0
+    assert summary["bytes"]["saved"] > 0
 
 
 AUTOCAST = """
@@ -100,10 +96,10 @@ for inputs in loader:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("code, engine", [("lowrank", ()), ("lowrank", ("--sync", "bsp")), ("lowrank(frc:s=1)", ("--sync", "bsp"))])
-def test_a_run_says_once_why_its_code_saves_nothing(tmp_path, code, engine):
+@pytest.mark.parametrize("code", ["lowrank", "lowrank(frc:s=1)"])
+def test_a_run_says_once_why_its_code_saves_nothing(tmp_path, code):
     (tmp_path / "train.py").write_text(AUTOCAST)
-    done = run_script("train.py", options=["-n", 2, "--code", code, *engine], cwd=tmp_path)
+    done = run_script("train.py", options=["-n", 2, "--code", code], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("saves little or nothing") == 1 and "autocast" in done.stderr
     assert "code:     saved " in done.stderr
@@ -133,7 +129,7 @@ for epoch in range(2):
 def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path):
     *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
     for code in ["frc:s=1", "ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2)"]:
-        _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=["--sync", "bsp"])
+        _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=())
         assert summary["batches"] == 16 and summary["servers"] == 2 and summary["code"]
         torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)
 
@@ -159,7 +155,7 @@ for inputs, labels in loader:
 @pytest.mark.full
 def test_decompositions_reach_the_bound_and_the_weights_of_one_process_although_a_worker_is_killed(tmp_path):
     options = ["-n", 4, "--code", "lowrank(frc:s=1)", "--set", "cluster.servers=1", "--set", "cluster.restarts=0"]
-    _, summary, weights = run(tmp_path, WIDE_LAYER, *options, engine=["--sync", "bsp"])
+    _, summary, weights = run(tmp_path, WIDE_LAYER, *options, engine=())
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].weight
     error = ((weights["weight"] - alone).norm() / alone.norm()).item()
     pushed, saved = summary["bytes"]["pushed"], summary["bytes"]["saved"]

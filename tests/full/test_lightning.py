@@ -308,9 +308,8 @@ def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
     assert max(distance(module.state_dict(), alone.state_dict()) for module in workers) < 1e-5
 
 
-@pytest.mark.parametrize("is_coded", [False, True])
-def test_lightning_saves_and_logs_each_step_once_although_steps_abort(fit_in, tmp_path, is_coded):
-    from fake_run import FakeRun, Partitions
+def test_lightning_saves_and_logs_each_step_once_although_steps_abort(fit_in, tmp_path):
+    from fake_run import FakeRun
 
     class Logging(Module):
         def on_train_batch_start(self, *_):
@@ -327,10 +326,7 @@ def test_lightning_saves_and_logs_each_step_once_although_steps_abort(fit_in, tm
 
     logged = {}
     alone = fit(Logging(), **options("alone"))
-    if is_coded:
-        main = script(Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session())
-    else:
-        main, _ = FakeRun(lambda _: [7, 5], aborts={0: 0, 3: 0, 4: 1, 11: 0}, replays={5: 0, 6: 0, 7: 0}).train(script, 2)
+    main, _ = FakeRun(lambda _: [7, 5], aborts={0: 0, 3: 0, 4: 1, 11: 0}, replays={5: 0, 6: 0, 7: 0}).train(script, 2)
     assert (main.steps, main.validations) == (alone.steps, alone.validations)
     for own, expected in zip(*(sorted(tmp_path.glob(f"{name}/*.ckpt")) for name in ("worker0", "alone")), strict=True):
         assert distance(torch.load(own)["state_dict"], torch.load(expected)["state_dict"]) < 1e-5

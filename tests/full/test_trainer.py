@@ -84,7 +84,7 @@ def test_a_worker_with_several_gpus_keeps_the_batch_size(tmp_path):
 @pytest.mark.parametrize("takes_count, order, tokens", [(True, "group_by_length", "non_padding"), (False, "random", "all")])
 def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_count, order, tokens):
     """The shares cut micro-batches, the last window is short, a worker joins in the second epoch, and workers are late."""
-    from fake_run import Heard, Partitions
+    from fake_run import Heard
 
     def make(folder):
         trainer = make_trainer(tmp_path / folder, train_sampling_strategy=order, include_num_input_tokens_seen=tokens)
@@ -115,11 +115,6 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
         saved = (safetensors.torch.load_file(tmp_path / folder / name / "adapter_model.safetensors") for folder in ("worker0", "alone"))
         assert distance(*saved) < 1e-5
     assert not list(tmp_path.glob("worker[12]/*"))
-
-    coded = train(make("coded"), Partitions([(0, 3), (3, 6), (6, 12)], aborts=[0, 2, 3]).session())
-    assert distance(coded.model.state_dict(), alone.model.state_dict()) < 1e-5
-    for name in ("step", "epoch", "loss", "grad_norm", "learning_rate", "eval_loss", "num_input_tokens_seen"):
-        assert column(coded.state.log_history, name) == pytest.approx(column(alone.state.log_history, name), rel=1e-4), name
 
     if order == "random":
         checkpoints = [str(tmp_path / "worker0/checkpoint-5"), str(tmp_path / "missing"), True]  # Only the first machine has one.
@@ -399,10 +394,10 @@ def test_accelerate_shares_a_stream_and_sets_its_epoch():
 
 @pytest.mark.parametrize("rank, problem", [(0, "folder does not exist"), (1, "no worker of the run has loaded")])
 def test_nobody_trains_from_the_start_in_place_of_a_missing_checkpoint(tmp_path, monkeypatch, rank, problem):
-    from fake_run import Partitions
+    from fake_run import sparse_session
     from paceline._adapters import accelerator
 
-    session = Partitions([(0, 1)]).session(rank)
+    session = sparse_session([0], rank=rank)
     session.add(torch.nn.Linear(1, 1))
     monkeypatch.setattr(accelerator, "current", lambda: session)
     with pytest.raises(Exception, match=problem):

@@ -326,6 +326,7 @@ class SparseBackend:
 
     def __init__(self, steps, extra_before, units):
         self.steps, self.extra_before, self.units, self.step = list(steps), extra_before, units, 0
+        self.findings = {}
 
     def next(self, epoch, until, sync_step):
         if self.steps and self.steps[0] < until:
@@ -356,7 +357,7 @@ class SparseBackend:
         pass
 
     def report(self, effect, kind, text, number=0):
-        pass
+        self.findings.setdefault((effect, kind), text)
 
 
 def sparse_session(steps, extra_before=None, **settings):
@@ -373,86 +374,6 @@ def successor_session(monkeypatch, steps, record, promoted_at):
     session = Session(Settings(), connect)
     monkeypatch.setattr(Settings, "is_main_now", property(lambda _: session.has_joined and session.backend.step >= promoted_at))
     return session
-
-
-class Partitions:
-    """Gives one worker these partitions of every step, and averages what it sends. The others are first in the `overtaken` steps."""
-
-    replicates = True
-
-    def __init__(self, bounds, overtaken=(), aborts=()):
-        self.aborts = set(aborts)
-        self.bounds, self.overtaken, self.step, self.sent = bounds, overtaken, 0, {}
-        self.findings = {}
-
-    def session(self, rank=0, **settings):
-        return Session(Settings(rank=rank, code="frc:s=1", **settings), self.connect)
-
-    def connect(self, setup, enrollment, replica):
-        self.vector = torch.zeros(len(replica.model.names) + 1 + replica.model.size)
-        return self
-
-    def next(self, epoch, until, sync_step):
-        return self.assignment(self.step) if self.step < until else self.flush()
-
-    def assignment(self, step):
-        return Assignment(step, "coded", [Part(step, *span) for span in self.bounds], exchange=self)
-
-    def upcoming(self, after):
-        return map(self.assignment, itertools.count(after.step + 1))
-
-    def vote(self, vote):
-        self.own_vote = vote
-
-    def tally(self):
-        return Tally(self.own_vote)
-
-    def ready(self, offset, weight):
-        self.number = weight if offset else None  # It is added up without the code.
-        if offset == 0:
-            self.sent.setdefault(self.step, []).append((weight, self.vector.clone()))
-
-    def count_overhead(self, seconds):
-        pass
-
-    def has_outcome(self):
-        return self.step in self.overtaken and self.step in self.sent
-
-    def await_mean(self):
-        if self.number is not None:
-            return self.number
-        if self.step in self.aborts:
-            return None
-        sent = [contribution for contribution in self.sent.get(self.step, []) if contribution[0]]
-        total = sum(weight for weight, _ in sent)
-        self.vector[:] = sum(weight / total * vector for weight, vector in sent)
-        return total
-
-    def end_step(self, sample):
-        self.step += 1
-
-    def abort_step(self):
-        self.aborts.remove(self.step)
-        del self.sent[self.step]
-
-    def pin_step(self):
-        pass
-
-    def flush(self):
-        return Pause(Reason.COMPLETE, self.step)
-
-    def take_evaluations(self):
-        return []
-
-    def send_costs(self, step, costs):
-        pass
-
-    def share_decisions(self):
-        pass
-
-    def report(self, effect, kind, text, number=0):
-        if effect is not Effect.SLICED:
-            self.findings.setdefault((effect, kind), text)
 
 
 class Heard:

@@ -69,7 +69,7 @@ def test_each_field_of_an_assignment_reaches_python():
     sent = names_in("python_bridge/lockstep.cc", "std::string assignment_json(", r'{"(\w+)",')
     assert fields - sent == {"cost"}, "only the C++ worker needs the cost"
     source = inspect.getsource(lockstep.LockstepBackend.next) + inspect.getsource(lockstep.LockstepBackend._pause)
-    assert set(re.findall(r'(?:fields|position|sketch)\["(\w+)"\]', source)) == sent
+    assert set(re.findall(r'(?:fields|position)\["(\w+)"\]', source)) == sent
 
 
 def test_structs_have_the_same_layout(interface):

@@ -4,7 +4,7 @@ import io
 
 import pytest
 import torch
-from fake_run import Partitions
+from fake_run import sparse_session
 from paceline._adapters.decisions import Decider, Decisions
 from paceline._base.backend import Effect
 from paceline._state import state
@@ -14,8 +14,8 @@ class Worker(Decider):
     path_keys = ("path", "scores")
 
     def __init__(self, folder, takes_paths=True, **values):
-        self.folder, self.values, self.run = str(folder), values, Partitions([])
-        self.session = self.run.session(takes_paths=takes_paths)
+        self.folder, self.values = str(folder), values
+        self.session = sparse_session([], takes_paths=takes_paths)
         self.session.add(torch.nn.Linear(1, 1))
         self.session.start_at(10)
         self.session.begin_epoch()
@@ -49,9 +49,9 @@ def test_no_path_from_a_peer_leaves_the_output_folder(tmp_path, monkeypatch):
     states = [values for path in paths for values in ({"scores": {path: 1.0}}, {"unknown": [path]})]
     for values in (*states, {"path": "later"}, {"function": print}, {"large": torch.zeros(1 << 20)}):
         worker = Worker("out").succeed(Worker("/peer", **values))
-        assert not worker.values and list(worker.run.findings) == [(Effect.UNCHECKED, "decisions")], values
+        assert not worker.values and list(worker.session.backend.findings) == [(Effect.UNCHECKED, "decisions")], values
     worker = Worker("out").succeed(Worker("/peer", scores={"/peer/a/b": 1.0}, monitor="val/loss"))
-    assert worker.values == {"scores": {"out/a/b": 1.0}, "monitor": "val/loss"} and not worker.run.findings
+    assert worker.values == {"scores": {"out/a/b": 1.0}, "monitor": "val/loss"} and not worker.session.backend.findings
 
 
 def test_an_owner_who_trusts_nobody_takes_only_the_records_of_its_own_machine(tmp_path, monkeypatch):
@@ -65,7 +65,7 @@ def test_an_owner_who_trusts_nobody_takes_only_the_records_of_its_own_machine(tm
     hider.decisions._entries = lambda: {"callback": entry | {"best": {"checksum": 1}}}
     for liar in (host, hider, Worker("out", **values)):
         owner = Worker("out", False).succeed(liar)
-        assert not owner.values and list(owner.run.findings) == [(Effect.UNCHECKED, "decisions")]
+        assert not owner.values and list(owner.session.backend.findings) == [(Effect.UNCHECKED, "decisions")]
 
 
 def test_a_record_applies_after_its_step_and_outlasts_an_older_replica():
@@ -88,4 +88,4 @@ def test_the_last_main_worker_names_a_best_model_that_it_lacks(tmp_path, own_fil
     third = Worker(tmp_path / "third").succeed(Worker(tmp_path / "second").succeed(first))
     third.values["metric"] = metric
     third.decisions.finish()
-    assert [first.values["path"] in text for text in third.run.findings.values()] == [True] * is_named
+    assert [first.values["path"] in text for text in third.session.backend.findings.values()] == [True] * is_named

@@ -8,7 +8,7 @@ import types
 
 import pytest
 import torch
-from fake_run import FakeRun, Partitions, SparseBackend, sparse_session
+from fake_run import FakeRun, SparseBackend, sparse_session
 from paceline import script as api
 from paceline._adapters import accelerator
 from paceline._adapters.windows import MicroBatchLoop
@@ -128,14 +128,13 @@ def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
 
 
 @pytest.mark.parametrize("habit", ["declares", ""])
-def test_a_loop_that_asks_trains_under_a_code_and_with_little_memory(monkeypatch, habit):
+def test_a_loop_that_asks_trains_with_little_memory(monkeypatch, habit):
     script, units = Script(f"registered average {habit}", batch_size=4, window=3), 12 if habit else 4
-    code = Partitions([(0, 3), (3, units)])
     run = FakeRun(lambda step: [1, units - 1], aborts={2: 0, 4: 0})
     run.publish_batching(monkeypatch, limit=2)
-    assert_as_alone([*run.train(script, 2), script(code.session())], script)
+    assert_as_alone(run.train(script, 2), script)
     assert_as_alone([script(None)], dataclasses.replace(script, habits="counts average"))
-    assert not kinds(run, Effect.DIFFERENCE) | kinds(code, Effect.DIFFERENCE)
+    assert not kinds(run, Effect.DIFFERENCE)
 
 
 @pytest.mark.parametrize("habits", ["counts ignores_answer", "clears"])

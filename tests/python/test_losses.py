@@ -7,7 +7,7 @@ import random
 
 import pytest
 import torch
-from fake_run import FakeRun, Heard, Partitions
+from fake_run import FakeRun, Heard
 from paceline import script as api
 from paceline._adapters.loops import LoaderLoop
 from paceline._adapters.windows import MicroBatchLoop
@@ -85,11 +85,11 @@ def test_a_plain_cross_entropy_has_one_exchange_for_a_window():
     assert (4, 0) in run.vectors and (4, 1) not in run.vectors
 
 
-def test_partitions_and_pieces_are_weighed(monkeypatch):
-    code, run = Partitions([(0, 1), (1, 8)]), FakeRun(lambda _: [1, 7])
+def test_pieces_are_weighed(monkeypatch):
+    run = FakeRun(lambda _: [1, 7])
     run.publish_batching(monkeypatch, limit=2)
-    torch.testing.assert_close([*run.train(train, 2), train(code.session())], [train(None)] * 3)
-    assert not differences(run) | differences(code)
+    torch.testing.assert_close(run.train(train, 2), [train(None)] * 2)
+    assert not differences(run)
 
 
 @pytest.mark.parametrize("shares", [(8, 8), (11, 5)])
@@ -148,10 +148,9 @@ def mixing(samples):
     ],
 )
 def test_a_run_admits_random_draws_and_batch_norm(script, kinds):
-    run, code = FakeRun(lambda _: [5, 3]), Partitions([(0, 5), (5, 8)])
+    run = FakeRun(lambda _: [5, 3])
     run.train(functools.partial(train, **script), 2)
-    train(code.session(), **script)
-    assert differences(run) == differences(code) == kinds
+    assert differences(run) == kinds
 
 
 @pytest.mark.parametrize("generator", [None, torch.Generator()])

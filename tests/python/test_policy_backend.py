@@ -3,11 +3,11 @@
 import ctypes
 import functools
 import json
+import random
 import types
 
 import pytest
 import torch
-from paceline import script
 from paceline._engines import policy
 from paceline._base import environment
 from paceline._base.environment import Settings
@@ -67,7 +67,7 @@ def connect(monkeypatch, positions, *objects, batch_size=1):
     return session, library
 
 
-def join(monkeypatch, positions, run_epoch=0, rank=1, code=""):
+def join(monkeypatch, positions, run_epoch=0, rank=1, code="", loader=None):
     """A script with ten batches in an epoch. Batch i has the sample i."""
     library = Library(positions, {"step": 0, "epoch": run_epoch})
     monkeypatch.setattr(policy, "library", lambda: library.functions)
@@ -76,7 +76,7 @@ def join(monkeypatch, positions, run_epoch=0, rank=1, code=""):
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
     session = Session(Settings(rank=rank, policy="bsp", code=code))
     session.add(model, optimizer, scheduler)
-    session.use_loader(torch.utils.data.DataLoader(range(10)))
+    session.use_loader(loader or torch.utils.data.DataLoader(range(10)))
     return session, model, optimizer, scheduler
 
 
@@ -130,25 +130,31 @@ def test_accumulated_gradients_are_not_dropped_silently(monkeypatch):
         session.next_window()
 
 
+class Augmented(torch.utils.data.Dataset):
+    def __init__(self):
+        self.generator = random.Random()
+
+    def __len__(self):
+        return 10
+
+    def __getitem__(self, index):
+        return torch.rand(1) + self.generator.random()
+
+
 def test_under_a_code_a_batch_has_the_same_random_numbers_on_all_workers(monkeypatch):
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])  # Earlier tests leave GradScalers behind.
 
     def draws(rank, positions):
-        session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1")
+        loader = torch.utils.data.DataLoader(Augmented(), num_workers=rank)
+        session, *_ = join(monkeypatch, positions, rank=rank, code="frc:s=1", loader=loader)
         session.begin_epoch()
         while window := session.next_window():
+            batch = session.read(window.iterations[0])
             session.begin_iteration(window.iterations[0])
-            yield torch.rand(1).item()
+            yield batch.item(), torch.rand(1).item()
 
     first, second = list(draws(0, [0, 1, 10])), list(draws(1, [1, 2, 10]))
     assert first[0] != first[1] == second[0] != second[1]
-
-
-def test_prepare_refuses_whole_batches_under_a_code(monkeypatch):
-    monkeypatch.setattr(script, "in_run", lambda: True)
-    monkeypatch.setattr(script, "current", lambda: Session(Settings(code="frc:s=1")))
-    with pytest.raises(InvalidArgument, match="add --sync bsp"):
-        script.prepare(torch.nn.Linear(1, 1), split_batches=False)
 
 
 def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):

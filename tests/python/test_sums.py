@@ -5,7 +5,7 @@ import re
 
 import pytest
 import torch
-from fake_run import FakeRun, Partitions, sparse_session
+from fake_run import FakeRun, sparse_session
 from paceline._adapters.loops import LoaderLoop
 from paceline._adapters.windows import MicroBatchLoop
 from paceline._base.backend import Effect
@@ -65,9 +65,8 @@ def test_accumulation_gives_the_mean_of_the_batches(told, loop, samples, shares)
     assert losses == pytest.approx(script(None, 2, samples=samples), rel=1e-5)
 
 
-def test_codes_and_cut_batches_give_the_same_loss(monkeypatch):
+def test_cut_batches_give_the_same_loss(monkeypatch):
     alone = pytest.approx(script(None, is_weighted=True), rel=1e-5)
-    assert script(Partitions([(0, 1), (1, 4), (4, 8)]).session(), is_weighted=True) == alone
     (run := FakeRun(lambda _: [3, 5])).publish_batching(monkeypatch, limit=2)
     assert run.train(lambda session: script(session, is_weighted=True), 2)[0] == alone
 

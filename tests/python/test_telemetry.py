@@ -7,7 +7,7 @@ import numpy as np
 import paceline
 import pytest
 import torch
-from fake_run import FakeRun, Heard, Partitions, sparse_session
+from fake_run import FakeRun, Heard, sparse_session
 from paceline._step import telemetry
 from paceline._adapters import trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
@@ -72,12 +72,6 @@ def test_a_main_worker_that_replays_logs_without_weight():
     heard = Heard()
     FakeRun(lambda _: [3, 5], replays={2: 0}).train(lambda session: script(session, heard), 2)
     assert heard.means("after") == expected() and len(heard.values["after"][3]) == 2
-
-
-def test_the_partitions_of_a_code_belong_to_one_step():
-    heard = Heard()
-    script(Partitions([(0, 1), (1, 4), (4, 8)]).session(), heard)
-    assert heard.means("before") == expected() and heard.means("after") == expected()
 
 
 def test_whole_batches_have_the_steps_of_the_run():

@@ -49,7 +49,7 @@ PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, s
                 batch_size, optimizer, lr, lr_scale, momentum_scale, schedule, evaluation, timeouts,
                 quorum, code, checkpoints)
 PACELINE_STRUCT(core::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
-                must_split, takes_over, compression, code, transport, timeouts, quorum, checkpoints)
+                must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
 PACELINE_STRUCT(core::agent::Options, backups, min_machines, both_go_on, trusts_all, restarts,
                 election_timeout, lost_after, minority_timeout, server_timeout, join_timeout,
                 rejoin_timeout)

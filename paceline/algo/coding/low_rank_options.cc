@@ -33,12 +33,6 @@ bool is_low_rank(std::string_view spec) {
   return spec.substr(0, spec.find_first_of("(,")) == "lowrank";
 }
 
-std::string without_sketches(std::string_view spec) {
-  const auto options = parse_low_rank(spec);
-  if (!options) return std::string(spec);
-  return options->inner.starts_with("uncoded") ? "" : options->inner;
-}
-
 Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   spec = trim(spec);
   const auto wrong = [&](const std::string& what, std::string fix) {

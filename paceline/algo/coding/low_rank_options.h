@@ -21,8 +21,6 @@ struct LowRankOptions {
 };
 
 bool is_low_rank(std::string_view spec);
-// Returns the code that a lockstep run needs besides its sketches. It is empty for plain "lowrank".
-std::string without_sketches(std::string_view spec);
 // Errors name what is wrong and what to write.
 Result<LowRankOptions> parse_low_rank(std::string_view spec);
 // Fails if the rank is too high for every matrix among the tensors. rank=auto always passes.

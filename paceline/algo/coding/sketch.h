@@ -15,8 +15,7 @@ inline constexpr double kTolerance = 2e-5;
 
 // The sketch of a gradient G [p, q] is Y = G A and W = B G, with random A [q, columns] and
 // B [rows, p]. It is linear in G, so any gradient code can carry it. If the rank of G is at most
-// `columns`, then G = Y (B Y)^+ W (Nakatsukasa 2020). python/paceline/_step/low_rank.py does the
-// same for scripts.
+// `columns`, then G = Y (B Y)^+ W (Nakatsukasa 2020).
 class LayerSketch {
  public:
   LayerSketch(const TensorShape& tensor, const SketchShape& shape, std::uint64_t seed = 1)

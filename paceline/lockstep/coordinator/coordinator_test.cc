@@ -273,11 +273,8 @@ TEST(Coordinator, SurvivesNonsenseAndDecidesNothingByItsStatistics) {
   HeapPool pool;
   int rounds = 0;
   for (std::uint64_t seed = 1; seed <= 36; ++seed) {
-    const Options options{.workers = 3,
-                          .merges = seed % 3 == 2,
-                          .merge_steps = 2,
-                          .forces_sharing = seed % 3 == 1,
-                          .code = seed % 6 == 0 ? "cyclic:s=1" : ""};
+    const Options options{
+        .workers = 3, .merges = seed % 3 == 2, .merge_steps = 2, .forces_sharing = seed % 3 == 1};
     Coordinator usual(options, pool), forgetful(options, pool);
     Rng rng(seed);
     protocol::Assign round;

@@ -97,7 +97,6 @@ void Training::take(WorkerId worker, const protocol::Report& report) {
   }
   members_.take(worker, report);
   stragglers_.reported(worker);
-  scheduler_.low_rank().take(report);
   barrier_.take(worker, report);
   if (!member.is_available()) rounds_.drain();
   if (worker == roster.main() && roster.has_main_ended()) rounds_.main_ends();
@@ -128,7 +127,7 @@ void Training::wind_down(StopMode stop_mode) {
   if (stop_mode == StopMode::Cancel) rounds_.cancel();
 }
 
-// Under a code, or while the main worker catches up, the others are a few steps ahead of it.
+// While the main worker catches up, the others are a few steps ahead of it.
 void Training::note_early_end() {
   const Member& main = run_.roster.at(run_.roster.main());
   const std::uint64_t step = main.report->position.step;
@@ -192,11 +191,8 @@ void Training::close_rounds() {
 // Goes on without the workers whose deadline has passed (membership/stragglers.h), unless the
 // script or the user forbids that. Returns true if a worker has become late.
 bool Training::mark_stragglers_late() {
-  std::optional<Wait> wait = rounds_.rules().too_far_behind();
-  if (!wait) {
-    wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
-    if (!stragglers_.is_overdue(wait)) return false;
-  }
+  const std::optional<Wait> wait = rounds_.is_empty() ? barrier_.wait() : rounds_.wait();
+  if (!stragglers_.is_overdue(wait)) return false;
   if (wait->ready.empty() || !run_.findings.allow_taking_over()) return false;
   rounds_.lose_work();
   stragglers_.begin_stall(*wait);

@@ -98,8 +98,8 @@ TEST(Window, AWorkerSendsAQuarterOfItsVectorAndThenWaitsForTheOldestMean) {
   for (const NodeId owner : four.owners) links.on_up(owner);
   outputs.clear();
   HeapPool pool;
-  PlainEncoder encoder({.slicing = four.slicing, .route = {0, 4, four.owners}}, layout,
-                       {.steps = 1}, links, pool);
+  Encoder encoder({.slicing = four.slicing, .route = {0, 4, four.owners}}, layout, {.steps = 1},
+                  links, pool);
   std::vector<float> vector(layout.size());
   encoder.ready(Gradient(vector), 0, 1, out);
   EXPECT_EQ(std::exchange(outputs, {}).size(),

@@ -17,15 +17,11 @@ constexpr Duration kDialDeadline = std::chrono::seconds(5);
 
 }  // namespace
 
-Layout::Layout(std::span<const Tensor> tensors, std::span<const std::uint32_t> ranks)
-    : header_(tensors.size() + 1), size_(header_) {
+Layout::Layout(std::span<const Tensor> tensors) : header_(tensors.size() + 1), size_(header_) {
   trained_ = header_;
-  for (std::uint32_t i = 0; i < tensors.size(); ++i) {
-    const Tensor& tensor = tensors[i];
+  for (const Tensor& tensor : tensors) {
     if (trained_ == size_ && tensor.kind != TensorKind::Trained) trained_ += tensor.size();
-    const auto sketch = coding::sketch_shape(tensor.matrix(), i < ranks.size() ? ranks[i] : 0);
-    if (sketch) sketches_[i] = *sketch;
-    size_ += sketch ? sketch->size() : tensor.size();
+    size_ += tensor.size();
   }
   const std::size_t bucket =
       std::clamp(size_ / kWantedBuckets + 1, kMinBucketFloats, kMaxWantedFloats);
@@ -108,9 +104,9 @@ std::vector<NodeId> AggregatorLinks::overdue() const {
 
 // ---- sending ----
 
-PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket first,
-                           const AggregatorLinks& links, BufferPool& pool)
-    : Encoder(first),
+Encoder::Encoder(const protocol::Assign& round, Layout layout, protocol::Bucket first,
+                 const AggregatorLinks& links, BufferPool& pool)
+    : head(first),
       layout_(std::move(layout)),
       route_(round.route),
       window_(is_spread(route_)
@@ -125,7 +121,7 @@ PlainEncoder::PlainEncoder(const protocol::Assign& round, Layout layout, protoco
       sent_(packed_),
       gathered_(packed_) {}
 
-void PlainEncoder::ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) {
+void Encoder::ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) {
   if (packed_ == 0) return;
   head.weight = weight;
   while (packed_ > 0 && layout_.bucket(packed_ - 1).begin >= offset) {
@@ -136,7 +132,7 @@ void PlainEncoder::ready(const Gradient& gradient, std::size_t offset, double we
   send(out);
 }
 
-void PlainEncoder::ready(std::vector<Payload> buckets, Outbox& out) {
+void Encoder::ready(std::vector<Payload> buckets, Outbox& out) {
   buckets_ = std::move(buckets);
   packed_ = 0;
   if (is_spread(route_)) out.send(kCoordinator, protocol::offer_of(head));
@@ -144,7 +140,7 @@ void PlainEncoder::ready(std::vector<Payload> buckets, Outbox& out) {
 }
 
 // A message without a link would be lost, so a bucket waits for the link to its owner.
-void PlainEncoder::send(Outbox& out) {
+void Encoder::send(Outbox& out) {
   head.attempt = route_.attempt;
   head.workers = route_.workers;
   while (sent_ > packed_ && gathered_ - sent_ < window_) {
@@ -156,7 +152,7 @@ void PlainEncoder::send(Outbox& out) {
   }
 }
 
-void PlainEncoder::reroute(const protocol::Route& route, Outbox& out) {
+void Encoder::reroute(const protocol::Route& route, Outbox& out) {
   route_ = route;
   sent_ = gathered_ = layout_.buckets();
   has_mean_.assign(layout_.buckets(), false);
@@ -164,19 +160,19 @@ void PlainEncoder::reroute(const protocol::Route& route, Outbox& out) {
   send(out);
 }
 
-bool PlainEncoder::awaits(const protocol::Mean& mean) const {
+bool Encoder::awaits(const protocol::Mean& mean) const {
   return mean.exchange == head.exchange && mean.attempt == route_.attempt && mean.index >= sent_ &&
          mean.index < gathered_ && !has_mean_[mean.index];
 }
 
 // The coordinator measures its own means.
-void PlainEncoder::measure(const protocol::Mean& mean, const Payload& payload) {
+void Encoder::measure(const protocol::Mean& mean, const Payload& payload) {
   if (owner_of(route_, mean.index) == kCoordinator) return;
   const BucketFormat format = layout_.format(mean.index, encoding_.compression);
   largest_mean_ = std::max(largest_mean_, magnitude_of(format, payload).largest);
 }
 
-void PlainEncoder::note(const protocol::Mean& mean, Outbox& out) {
+void Encoder::note(const protocol::Mean& mean, Outbox& out) {
   has_mean_[mean.index] = true;
   while (gathered_ > 0 && has_mean_[gathered_ - 1]) --gathered_;
   if (gathered_ == 0 && is_spread(route_)) {

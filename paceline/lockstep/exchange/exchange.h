@@ -7,13 +7,12 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/coding/ranks.h"
 #include "paceline/core/outbox.h"
 #include "paceline/lockstep/exchange/gradient.h"
 
 // An exchange averages one float32 vector over the workers of a round (ADR 15):
 //
-//   worker: PlainEncoder --Bucket--> owner of the bucket: Averager --Mean--> every worker
+//   worker: Encoder --Bucket--> owner of the bucket: Averager --Mean--> every worker
 //   worker --Offer, Gathered--> coordinator: AllReduce --Commit or Reroute--> every worker
 //
 // The vector travels in buckets. So the first means come back while later buckets still go up, and
@@ -21,21 +20,17 @@
 // run the coordinator owns all buckets. It then sees the exchange, and needs no Offer or Gathered.
 namespace paceline::core::lockstep {
 
-using SketchShapes = std::map<std::uint32_t, coding::SketchShape>;  // by the index of the tensor
-
 // The vector begins with a header, which belongs to the script: one float for each tensor, and one
 // more. The flat model follows. Bucket i belongs to slice i % slices() of stripe i / slices().
 class Layout {
  public:
   Layout() = default;
-  // With Assign::ranks, the scripts put sketches in the place of some tensors.
-  explicit Layout(std::span<const Tensor> tensors, std::span<const std::uint32_t> ranks = {});
+  explicit Layout(std::span<const Tensor> tensors);
   // Returns this vector in the buckets of a round, or null if a bucket would be empty or too large.
   std::optional<Layout> sliced(const protocol::Slicing& slicing) const;
 
   std::size_t header() const { return header_; }
   std::size_t size() const { return size_; }  // floats, with the header
-  const SketchShapes& sketches() const { return sketches_; }
   std::uint32_t slices() const { return static_cast<std::uint32_t>(cuts_.size() - 1); }
   std::uint32_t buckets() const { return stripes_ * slices(); }
   protocol::Range bucket(std::uint32_t index) const;
@@ -47,7 +42,6 @@ class Layout {
   std::size_t header_ = 0;
   std::size_t size_ = 0;
   std::size_t trained_ = 0;  // Offset of the first trained tensor.
-  SketchShapes sketches_;
   std::uint32_t stripes_ = 1;
   std::vector<std::uint32_t> cuts_{0, 1};  // Prefix sums of the slices.
 };
@@ -78,32 +72,20 @@ class AggregatorLinks {
   std::map<NodeId, Dial> dials_;
 };
 
-// An Encoder turns a worker's vectors into messages, for one exchange.
-class Encoder {
- public:
-  explicit Encoder(protocol::Bucket first) : head(first) {}
-  virtual ~Encoder() = default;
-  // The floats from `offset` on are final. The offset falls from call to call, and 0
-  // completes the vector of one pass. `weight` is the same in all calls of a pass.
-  virtual void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) = 0;
-
-  // The header that travels with each bucket. The caller sets its `norm`, `vote` and `is_pinned`
-  // before the last ready().
-  protocol::Bucket head;
-};
-
-// Sends a vector without a gradient code, from its last bucket to its first one. It keeps the
+// Sends a worker's vector in one exchange, from its last bucket to its first one. It keeps the
 // buckets, because a new attempt needs them again. So their owners need not keep them.
 //
 // Invariant: at most a window of buckets is sent and has no mean yet.
-class PlainEncoder final : public Encoder {
+class Encoder {
  public:
   // `layout` is sliced for the round. `first` has the fields that the round does not give. The last
   // two must outlive the encoder.
-  PlainEncoder(const protocol::Assign& round, Layout layout, protocol::Bucket first,
-               const AggregatorLinks& links, BufferPool& pool);
+  Encoder(const protocol::Assign& round, Layout layout, protocol::Bucket first,
+          const AggregatorLinks& links, BufferPool& pool);
 
-  void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out) override;
+  // The floats from `offset` on are final. The offset falls from call to call, and 0 completes the
+  // vector. `weight` is the same in all calls.
+  void ready(const Gradient& gradient, std::size_t offset, double weight, Outbox& out);
   void ready(std::vector<Payload> buckets, Outbox& out);  // They are packed, and the head is whole.
   void send(Outbox& out);                                 // Call it when a link has come up.
   void reroute(const protocol::Route& route, Outbox& out);
@@ -112,6 +94,10 @@ class PlainEncoder final : public Encoder {
   void note(const protocol::Mean& mean, Outbox& out);                // It must await this mean.
 
   const Payload& bucket(std::uint32_t index) const { return buckets_[index]; }
+
+  // The header that travels with each bucket. The caller sets its `norm`, `vote` and `is_pinned`
+  // before the last ready().
+  protocol::Bucket head;
 
  private:
   Layout layout_;

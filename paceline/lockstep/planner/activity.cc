@@ -14,15 +14,14 @@ Activity next_activity(const Suggestion& suggestion, std::span<const Candidate> 
   // Several workers exchange their gradients in any case.
   if (needs.catch_up == Needs::CatchUp::Gradients && suggestion.plan.mode == protocol::Mode::Alone)
     return Activity::FeedJournal;
-  if (suggestion.source == Suggestion::Source::LowRank) return Activity::TestRanks;
   if (needs_trial(suggestion.plan, candidates)) return Activity::Trial;
   if (suggestion.source == Suggestion::Source::Budget) return Activity::SaveCredit;
   return Activity::Train;
 }
 
-// The shares of a lone worker and of a code do not depend on speeds.
+// The share of a lone worker does not depend on speeds.
 bool needs_trial(const Plan& plan, std::span<const Candidate> candidates) {
-  if (plan.mode == protocol::Mode::Alone || plan.mode == protocol::Mode::Coded) return false;
+  if (plan.mode == protocol::Mode::Alone) return false;
   return std::ranges::any_of(candidates, [&](const Candidate& worker) {
     return worker.is_on_trial && plan.shares.contains(worker.id);
   });

@@ -17,7 +17,6 @@ enum class Activity : std::uint8_t {
   BackgroundAudit,  // One worker trains, while the others make readings in dry runs.
   Broadcast,        // One worker merges without a step, which brings its weights to joiners.
   FeedJournal,      // One worker trains, and sends its gradients for a straggler to replay.
-  TestRanks,        // A step without the gradient code shows whether the low ranks suffice.
   Trial,            // Real steps measure new workers, which get cautious shares.
   SaveCredit,       // Fewer workers train than the planner wants, until the time budget has credit.
   Train,            // The planner's best plan trains.
@@ -35,7 +34,6 @@ constexpr ActivityRules rules_of(Activity activity) {
   switch (activity) {
     case Activity::Audit:
     case Activity::Broadcast:
-    case Activity::TestRanks:
     case Activity::Trial:
       return {.is_typical = false, .is_patient = false};
     case Activity::FeedJournal:
@@ -53,7 +51,6 @@ struct Suggestion {
   enum class Source : std::uint8_t {
     Planner,  // The best plan.
     Budget,   // The best plan that the time budget allows, after it has refused a better one.
-    LowRank,  // The best plan without the user's gradient code.
     Audits,   // The present plan, whose workers an audit needs.
   };
   Plan plan;

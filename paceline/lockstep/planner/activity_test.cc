@@ -17,8 +17,6 @@ TEST(Activities, TheMostUrgentOneComesNext) {
   EXPECT_EQ(next(), Activity::SaveCredit);
   suggestion.plan.shares[workers[1].id] = 4;
   EXPECT_EQ(next(), Activity::Trial);
-  suggestion.source = Suggestion::Source::LowRank;
-  EXPECT_EQ(next(), Activity::TestRanks);
   suggestion.plan.mode = protocol::Mode::Alone;
   EXPECT_EQ(next(), Activity::FeedJournal);
   needs.catch_up = Needs::CatchUp::Merge;

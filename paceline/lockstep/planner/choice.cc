@@ -1,6 +1,5 @@
 #include "paceline/lockstep/planner/choice.h"
 
-#include <tuple>
 #include <utility>
 
 #include "paceline/base/check.h"
@@ -106,76 +105,11 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   return timed(estimator, std::move(best));
 }
 
-// The code stays while it can do without the late workers.
-std::optional<Plan> with_vacancies(const Situation& situation, std::span<const Candidate> workers,
-                                   Plan plan) {
-  plan.shares.clear();
-  for (std::size_t slot = 0; slot < plan.slots.size(); ++slot) {
-    const WorkerId worker = plan.slots[slot];
-    if (std::ranges::count(workers, worker, &Candidate::id) > 0) {
-      plan.shares[worker] = plan.code.loads[slot] * situation.batch.samples / plan.code.partitions;
-    } else if (!situation.late.contains(worker)) {
-      return std::nullopt;
-    }
-  }
-  const std::size_t vacant = plan.slots.size() - plan.shares.size();
-  return vacant > 0 && vacant <= plan.code.stragglers ? std::optional(plan) : std::nullopt;
-}
-
-// A user who names a code gets all workers that can compute one of its partitions.
-std::optional<Plan> coded_plan(const Situation& situation, Candidates workers,
-                               const Plan& current) {
-  const std::uint64_t units = situation.batch.samples;
-  std::ranges::sort(workers, {}, [&](const Candidate& worker) {
-    return std::tuple(!current.shares.contains(worker.id), worker.id);
-  });
-  CodeChoice code = current.code;
-  const auto is_too_small = [&](const Candidate& worker) {
-    return worker.capacity * code.partitions < units;
-  };
-  do {
-    const auto count = static_cast<std::uint32_t>(workers.size());
-    if (count == 0) return std::nullopt;
-    if (code.offered == count) continue;
-    code =
-        choose_code(situation.user.code, count, units / situation.batch.least, situation.user.seed);
-  } while (std::erase_if(workers, is_too_small) > 0);
-  workers.resize(code.coding.workers);
-  const Estimator estimator(situation, workers);
-  auto plan = workers.size() == 1 ? one_worker(estimator) : Plan{.mode = Mode::Coded};
-  if (!plan) return std::nullopt;
-  std::ranges::sort(workers, {}, &Candidate::id);
-  for (std::size_t slot = 0; slot < workers.size(); ++slot) {
-    plan->shares[workers[slot].id] = code.loads[slot] * units / code.partitions;
-    plan->slots.push_back(workers[slot].id);
-  }
-  plan->code = std::move(code);
-  return timed(estimator, std::move(*plan));
-}
-
-// The partitions of a code are equal, so they may be too large for workers that cover a batch.
-std::optional<Plan> uncoded_plan(Situation situation, std::span<const Candidate> workers,
-                                 const Plan& current) {
-  situation.user.code.clear();
-  situation.user.forces_sharing = true;
-  std::optional<Plan> plan = choose(situation, workers, current);
-  if (!plan) return std::nullopt;
-  plan->code.reason = "the run has no code now, because its partitions exceed the workers' memory";
-  return plan;
-}
-
 }  // namespace
 
 std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
                            const Plan& current) {
-  std::optional<Plan> plan;
-  if (situation.user.code.empty()) {
-    plan = best_plan(Estimator(situation, candidates), current);
-  } else {
-    plan = with_vacancies(situation, candidates, current);
-    if (!plan) plan = coded_plan(situation, {candidates.begin(), candidates.end()}, current);
-    if (!plan) plan = uncoded_plan(situation, candidates, current);
-  }
+  std::optional<Plan> plan = best_plan(Estimator(situation, candidates), current);
   if (!plan) return std::nullopt;
   const auto trains = [&](const Candidate& worker) { return plan->shares.contains(worker.id); };
   const auto count = std::ranges::count_if(candidates, trains);
@@ -221,7 +155,6 @@ std::optional<double> gain_of_merging(Situation situation, std::span<const Candi
 
 std::string explain(const Situation& situation, std::span<const Candidate> candidates,
                     const Plan& plan) {
-  if (!situation.user.code.empty()) return plan.code.reason;
   const Estimator estimator(situation, candidates);
   return CostModel::of(plan.mode, estimator)->explain(plan);
 }

@@ -6,8 +6,8 @@
 
 // This file chooses how a script trains: with which workers, shares and compression.
 //
-// Invariants: (1) a plan has a worker, and only candidates have shares; (2) without a code, its
-// shares add up to its steps' batches; (3) several workers merge if, and only if, the user asks.
+// Invariants: (1) a plan has a worker, and only candidates have shares; (2) its shares add up to
+// its steps' batches; (3) several workers merge if, and only if, the user asks.
 namespace paceline::core::lockstep {
 
 // Returns the plan that learns soonest. It keeps `current` unless another one is clearly better. It

@@ -91,8 +91,8 @@ TEST_F(Choice, MergesAreAdvisedOnlyIfTheyArePossibleAndHelp) {
   add(1, 0, 20);
   EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
   EXPECT_NEAR(gain().value_or(0), 1.9, 0.1);
-  for (const UserChoices& user : std::vector<UserChoices>{
-           {.forces_sharing = true}, {.is_exact = true}, {.has_sketches = true}}) {
+  for (const UserChoices& user :
+       std::vector<UserChoices>{{.forces_sharing = true}, {.is_exact = true}}) {
     situation.user = user;
     EXPECT_FALSE(gain());
   }

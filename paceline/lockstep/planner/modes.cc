@@ -5,7 +5,7 @@
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
-// The cost model of each mode. A gradient code has the costs of exact steps.
+// The cost model of each mode.
 namespace paceline::core::lockstep {
 namespace {
 

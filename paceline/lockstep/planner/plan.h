@@ -5,7 +5,7 @@
 #include <map>
 #include <vector>
 
-#include "paceline/lockstep/exchange/coded.h"
+#include "paceline/lockstep/exchange/exchange.h"
 #include "paceline/lockstep/replica.h"
 
 namespace paceline::core::lockstep {
@@ -30,10 +30,8 @@ struct Plan {
   std::uint64_t steps = 1;  // Most steps in a round.
   Encoding encoding = {};
   double step_seconds = 0;
-  CodeChoice code = {};              // Set if the user names a code.
-  std::vector<WorkerId> slots = {};  // The workers of the code, in order. A late one has no share.
-  double seconds_per_bit = 0;        // Time of a merge, for each bit a weight.
-  double exchange_seconds = 0;       // The part of `step_seconds` in which nobody computes.
+  double seconds_per_bit = 0;   // Time of a merge, for each bit a weight.
+  double exchange_seconds = 0;  // The part of `step_seconds` in which nobody computes.
 
   std::vector<WorkerId> workers() const {
     std::vector<WorkerId> found;
@@ -43,7 +41,7 @@ struct Plan {
   bool suits_collective() const { return mode == protocol::Mode::Exact; }
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const {
-    return mode == other.mode && code.coding == other.code.coding &&
+    return mode == other.mode &&
            std::ranges::equal(shares, other.shares,
                               [](const auto& a, const auto& b) { return a.first == b.first; });
   }

@@ -120,7 +120,7 @@ std::optional<double> seconds_alone(const Situation& situation,
 // Large buffers are mostly constant, so a merge sends little of them.
 double Situation::bytes(Encoding encoding) const {
   constexpr double kRoundBytes = 400;  // The other messages of a round, with their headers.
-  const double trained = float32_bytes - saved_bytes - lossless_bytes;
+  const double trained = float32_bytes - lossless_bytes;
   if (encoding.compression == Compression::Sparse)
     return trained * encoding.bits / 32 + kRoundBytes + std::min(lossless_bytes, trained / 320);
   const double halved = encoding.compression == Compression::BFloat16 ? bf16_share : 0;

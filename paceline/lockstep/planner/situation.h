@@ -95,18 +95,13 @@ struct UserChoices {
   bool must_split = false;      // All workers get slices of a batch, whatever an audit finds.
   bool is_exact = false;        // The user allows nothing that changes the result.
   std::optional<Compression> compression = {};  // If unset, the planner chooses.
-  std::string code = {};                        // The gradient code, without its sketches.
-  std::uint64_t seed = 1;                       // Seed of the code's coefficients.
-  bool has_sketches = false;
 
-  bool could_merge() const { return !is_exact && !forces_sharing && code.empty() && !has_sketches; }
+  bool could_merge() const { return !is_exact && !forces_sharing; }
   Participation participation() const {
     if (merges) return Participation::Punctual;
     return forces_sharing || must_split ? Participation::All : Participation::Useful;
   }
-  bool wants_all_workers() const {
-    return participation() != Participation::Useful || !code.empty();
-  }
+  bool wants_all_workers() const { return participation() != Participation::Useful; }
 };
 
 struct Situation {
@@ -120,13 +115,11 @@ struct Situation {
   double steps_left = 0;          // A guess, unless the script names its last step.
   UserChoices user = {};
   Corrections corrections = {};
-  std::vector<Machine> machines = {};     // With only the aggregators that the run may use now.
-  Backends backends = {};                 // Of torch.distributed, for exact steps.
-  std::set<WorkerId> late = {};           // Workers that are expected back.
-  double credit = 0;                      // Seconds, from the TimeBudget.
-  std::vector<std::uint32_t> ranks = {};  // Assign::ranks of the next round.
-  double saved_bytes = 0;                 // The part of `float32_bytes` that these ranks save.
-  Activity activity = Activity::Train;    // Purpose of the current plan.
+  std::vector<Machine> machines = {};   // With only the aggregators that the run may use now.
+  Backends backends = {};               // Of torch.distributed, for exact steps.
+  std::set<WorkerId> late = {};         // Workers that are expected back.
+  double credit = 0;                    // Seconds, from the TimeBudget.
+  Activity activity = Activity::Train;  // Purpose of the current plan.
 
   std::string backend(std::span<const Candidate> workers) const;
   std::string backend(const Plan& plan) const { return backends.of(plan.workers()); }

@@ -114,8 +114,7 @@ void balance(std::span<Site> sites, double workers) {
 
 std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
                              Encoding encoding) {
-  if (!situation.user.code.empty() || std::ranges::none_of(workers, &Candidate::is_remote))
-    return std::nullopt;
+  if (std::ranges::none_of(workers, &Candidate::is_remote)) return std::nullopt;
   std::vector<Site> sites = sites_of(situation.machines, workers);
   if (std::ranges::all_of(sites, [](const Site& site) { return site.machine->servers.empty(); }))
     return std::nullopt;
@@ -133,7 +132,7 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   if (kSpreadGain * result.seconds > central) return std::nullopt;
 
   const double largest = std::ranges::max(sites, {}, &Site::share).share;
-  const double floats = (situation.float32_bytes - situation.saved_bytes) / sizeof(float);
+  const double floats = situation.float32_bytes / sizeof(float);
   double sum = 0;
   for (const Site& site : sites) {
     const auto slice = static_cast<std::uint32_t>(site.share / largest * protocol::kMaxSlice + 0.5);

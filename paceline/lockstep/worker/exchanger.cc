@@ -12,20 +12,16 @@ const RoundExchange::Committed* RoundExchange::committed(std::uint32_t index) co
   return found != inbound_.end() && found->second.committed ? &*found->second.committed : nullptr;
 }
 
-std::shared_ptr<PlainEncoder> RoundExchange::send(protocol::Bucket head) {
+std::shared_ptr<Encoder> RoundExchange::send(protocol::Bucket head) {
   PACELINE_CHECK(!encoder_, "one exchange is open at most");
   PACELINE_CHECK(exchanger_.rounds_.contains(assign_.round), "a closed round sends nothing");
   head.committed = exchanger_.committed_;
-  return encoder_ = std::make_shared<PlainEncoder>(assign_, layout_, head, exchanger_.links_,
-                                                   exchanger_.pool_);
+  return encoder_ =
+             std::make_shared<Encoder>(assign_, layout_, head, exchanger_.links_, exchanger_.pool_);
 }
 
 std::shared_ptr<Encoder> RoundExchange::send_gradient(std::uint32_t index) {
   return send({.exchange = {assign_.round, index}, .steps = 1});
-}
-
-std::shared_ptr<Encoder> RoundExchange::send_code_word(std::uint32_t index) {
-  return exchanger_.code_->encoder(assign_, index, exchanger_.pool_);
 }
 
 void RoundExchange::send_change(protocol::Bucket head, std::vector<Payload> buckets) {
@@ -55,14 +51,8 @@ std::optional<RoundExchange::Committed> RoundExchange::end(std::uint32_t index) 
 }
 
 std::shared_ptr<RoundExchange> Exchanger::open(const protocol::Assign& assign) {
-  const bool needs_code = assign.mode == protocol::Mode::Coded && !assign.replay;
-  if (needs_code && (!code_ || code_->coding() != assign.coding)) {
-    Result<ScriptCode> code = ScriptCode::make(assign.coding, tensors_);
-    if (!code || !rounds_.empty()) return nullptr;
-    code_ = std::move(*code);
-  }
-  std::optional<Layout> layout = Layout(tensors_, assign.ranks).sliced(assign.slicing);
-  if (!layout || (needs_code && !code_->fits(assign))) return nullptr;
+  std::optional<Layout> layout = layout_.sliced(assign.slicing);
+  if (!layout) return nullptr;
   rounds_[assign.round] = std::make_shared<RoundExchange>(*this, assign, std::move(*layout));
   links_.keep(owners());
   return rounds_[assign.round];
@@ -82,15 +72,13 @@ bool Exchanger::take(const protocol::Reroute& reroute) {
   return true;
 }
 
-// Under a code or in a replay, the coordinator may have the mean before this worker has sent
-// anything.
+// In a replay, the coordinator sends the mean although this worker has sent nothing.
 bool Exchanger::take(NodeId owner, const protocol::Mean& mean, const Payload& payload) {
   if (!rounds_.contains(mean.exchange.round)) return true;
   RoundExchange& round = *rounds_[mean.exchange.round];
   const protocol::Assign& assign = round.assign_;
   const bool is_awaited = round.encoder_ && round.encoder_->awaits(mean);
-  const bool is_unasked = assign.mode == protocol::Mode::Coded || assign.replay;
-  if (!is_awaited && !(is_unasked && owner == kCoordinator)) return true;
+  if (!is_awaited && !(assign.replay && owner == kCoordinator)) return true;
   if (owner != owner_of(assign.route, mean.index)) return false;
   Payload whole = payload;  // with this worker's own summand, if the coordinator has not seen it
   if (is_awaited && assign.encoding.compression == Compression::Sparse) {

@@ -4,9 +4,10 @@
 #include <memory>
 #include <optional>
 #include <set>
+#include <span>
 #include <vector>
 
-#include "paceline/lockstep/exchange/coded.h"
+#include "paceline/lockstep/exchange/exchange.h"
 #include "paceline/lockstep/worker/merger.h"
 
 namespace paceline::core::lockstep {
@@ -34,7 +35,6 @@ class RoundExchange {
 
   // Each of these opens an exchange. The round must be open.
   std::shared_ptr<Encoder> send_gradient(std::uint32_t index);
-  std::shared_ptr<Encoder> send_code_word(std::uint32_t index);
   void send_change(protocol::Bucket head, std::vector<Payload> buckets);
 
   void unpack_means(std::uint32_t index, Gradient& gradient);  // Only the new ones.
@@ -48,12 +48,12 @@ class RoundExchange {
     std::optional<Committed> committed;
   };
 
-  std::shared_ptr<PlainEncoder> send(protocol::Bucket head);
+  std::shared_ptr<Encoder> send(protocol::Bucket head);
 
   Exchanger& exchanger_;
   protocol::Assign assign_;  // With the latest route.
   Layout layout_;            // Sliced for the round.
-  std::shared_ptr<PlainEncoder> encoder_;
+  std::shared_ptr<Encoder> encoder_;
   std::map<std::uint32_t, Inbound> inbound_;
 };
 
@@ -61,8 +61,8 @@ class RoundExchange {
 // routes and aggregators. A closed round keeps what it has received, and receives nothing more.
 class Exchanger {
  public:
-  Exchanger(std::vector<Tensor> tensors, Outbox& out, BufferPool& pool)
-      : out_(out), pool_(pool), tensors_(std::move(tensors)) {}
+  Exchanger(std::span<const Tensor> tensors, Outbox& out, BufferPool& pool)
+      : out_(out), pool_(pool), layout_(tensors) {}
 
   // Returns false or null if the message does not fit.
   std::shared_ptr<RoundExchange> open(const protocol::Assign& assign);
@@ -85,11 +85,10 @@ class Exchanger {
 
   Outbox& out_;
   BufferPool& pool_;
-  std::vector<Tensor> tensors_;
+  Layout layout_;
   AggregatorLinks links_{out_};
   std::map<std::uint64_t, std::shared_ptr<RoundExchange>> rounds_;
-  std::optional<ScriptCode> code_;  // The code of the open rounds, if any.
-  std::uint64_t committed_ = 0;     // Id of the last committed attempt.
+  std::uint64_t committed_ = 0;  // Id of the last committed attempt.
 };
 
 }  // namespace paceline::core::lockstep

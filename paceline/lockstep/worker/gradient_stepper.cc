@@ -19,20 +19,18 @@ Action GradientStepper::begin_step() {
   step_->began = std::max(script_.step_ended, assigned_);
   open_ = {};
   gradient_ = new_gradient();
-  script_.assignment.is_compared = assign().mode == protocol::Mode::Exact && exchange_->has_peers();
+  script_.assignment.is_compared = exchange_->has_peers();
   means_ = 0;
   pass_began_ = out_.now();
   return Action::Train;
 }
 
 Gradient GradientStepper::new_gradient() const {
-  return Gradient(script_.vector,
-                  script_.assignment.sketches.empty() ? script_.precisions : Precisions{});
+  return Gradient(script_.vector, script_.precisions);
 }
 
 bool GradientStepper::lend(std::size_t offset, std::span<const float> tensor) {
-  const bool can_borrow = assign().mode == protocol::Mode::Exact &&
-                          assign().encoding.compression == Compression::Float32;
+  const bool can_borrow = assign().encoding.compression == Compression::Float32;
   if (can_borrow) gradient_.lend(offset, tensor);
   return can_borrow;
 }
@@ -145,7 +143,7 @@ void GradientStepper::end_work() {
 }
 
 bool GradientStepper::end_step(std::vector<float> sample) {
-  // Under a code the others may have a mean that this script has skipped.
+  // The step does not count if the script has skipped a mean that the others have.
   step_->is_void |= open_.has_begun() || (assign().replay && means_ < assign().replay->exchanges) ||
                     exchange_->committed(means_) != nullptr;
   mean_ = Gradient();
@@ -156,51 +154,6 @@ bool GradientStepper::withdraw_step() {
   if (!open_.has_begun() && means_ == 0) return Stepper::withdraw_step();
   abort_step();
   return false;
-}
-
-Action CodedStepper::begin_step() {
-  passes_ = 0;
-  return GradientStepper::begin_step();
-}
-
-void CodedStepper::ready(std::size_t offset, double weight) {
-  if (script_.assignment.is_replay) return;
-  if (offset == script_.vector.size()) {  // A vote needs no code.
-    if (has_outcome()) return;
-    if (!open_.encoder) open_.encoder = exchange_->send_gradient(means_);
-    return send(0, weight);
-  }
-  if (passes_ >= script_.assignment.parts.size()) step_->is_void = true;
-  if (has_outcome()) {
-    step_->units = 0;  // The step ends early, so its time says nothing about the worker's speed.
-  } else {
-    if (!open_.encoder) open_.encoder = exchange_->send_code_word(means_);
-    measure(offset, weight);
-    send(offset, weight);
-  }
-  if (offset > 0) return;
-  ++passes_;
-  pass_began_ = out_.now();
-}
-
-Outcome CodedStepper::await_mean() {
-  // Nobody could decode a mean if all scripts waited before their last pass.
-  if (passes_ > 0 && needs_pass()) step_->is_void = true;
-  const Outcome outcome = GradientStepper::await_mean();
-  if (outcome == Outcome::Mean && passes_ > 0) passes_ = script_.assignment.parts.size();
-  return outcome;
-}
-
-// Under a code, the guard may not have compared this step with all other workers yet. So the worker
-// checks the norm against its own limit.
-bool CodedStepper::may_apply(double norm) {
-  // NOLINTNEXTLINE(bugprone-parent-virtual-call)
-  return is_abandoned_ ? !step_->is_void : Stepper::may_apply(norm);
-}
-
-Time CodedStepper::floor(Duration of_a_batch, bool) const {
-  if (!needs_pass()) return {};
-  return pass_began_ + share_of(of_a_batch, script_.assignment.parts[passes_].count);
 }
 
 }  // namespace paceline::core::lockstep

@@ -17,7 +17,7 @@ enum class Outcome : std::uint8_t {
 // Invariants:
 //   (1) a step uses the mean of an exchange whole or not at all;
 //   (2) a step counts only if it has taken every mean that was committed for it.
-class GradientStepper : public Stepper {
+class GradientStepper final : public Stepper {
  public:
   using Stepper::Stepper;
 
@@ -25,13 +25,13 @@ class GradientStepper : public Stepper {
 
   // The script exchanges its vector after each backward pass. It calls ready() as Encoder::ready()
   // says, and then await_mean() until that does not say Wait.
-  virtual void ready(std::size_t offset, double weight);
+  void ready(std::size_t offset, double weight);
   // As in Gradient. Returns false if the script must copy the tensor into the vector.
   bool lend(std::size_t offset, std::span<const float> tensor);
   const Gradient& mean() const { return mean_; }
   void vote(const protocol::Vote& vote) { open_.vote = vote; }  // Before the vector is complete.
   bool has_outcome() const;
-  virtual Outcome await_mean();  // Drivers call it through ScriptLoop.
+  Outcome await_mean();  // Drivers call it through ScriptLoop.
   // Returns true if the script all-reduces this exchange itself, in ScriptState::group. In place of
   // ready(), it calls offer() when its gradient is complete, and gathered() when it has the sum.
   bool begin_collective();
@@ -44,7 +44,7 @@ class GradientStepper : public Stepper {
   bool end_step(std::vector<float> sample) override;
   bool withdraw_step() override;
 
- protected:
+ private:
   struct OpenExchange {
     std::shared_ptr<Encoder> encoder;
     protocol::Vote vote;
@@ -67,27 +67,6 @@ class GradientStepper : public Stepper {
   Gradient mean_;            // of the last exchange, until the next one begins
   std::uint32_t means_ = 0;  // Means that the step has taken. It is the open exchange's index.
   Time pass_began_{};
-};
-
-// Mode::Coded. Each part is a pass of its own, and the mean may come before the last one.
-//
-// A step has one such exchange. The script calls await_mean() after the last pass, or after any
-// pass if has_outcome(). Before its first pass, it may exchange a vote without the code: it gives
-// the vector's size as `offset`.
-class CodedStepper final : public GradientStepper {
- public:
-  using GradientStepper::GradientStepper;
-
-  Action begin_step() override;
-  void ready(std::size_t offset, double weight) override;
-  Outcome await_mean() override;
-  bool may_apply(double norm) override;
-  Time floor(Duration of_a_batch, bool is_in_exchange) const override;
-
- private:
-  bool needs_pass() const { return passes_ < script_.assignment.parts.size() && !has_outcome(); }
-
-  std::size_t passes_ = 0;  // Number of complete vectors.
 };
 
 }  // namespace paceline::core::lockstep

@@ -13,8 +13,6 @@ std::shared_ptr<Stepper> RoundQueue::make_stepper(const protocol::Assign& assign
       return std::make_shared<SoloStepper>(exchange, script_, out_);
     case protocol::Mode::Exact:
       return std::make_shared<GradientStepper>(exchange, script_, out_);
-    case protocol::Mode::Coded:
-      return std::make_shared<CodedStepper>(exchange, script_, out_);
     case protocol::Mode::Local:
       return std::make_shared<MergeStepper>(exchange, script_, out_);
   }
@@ -26,7 +24,6 @@ bool RoundQueue::take(const protocol::Assign& assign) {
   if (assign.round <= assigned_ || rounds_.size() >= kMaxQueuedRounds) return false;
   const bool follows_another_mode = !empty() && rounds_.back()->assign().mode != assign.mode;
   if (assign.replay ? !exchanges_gradients(assign.mode) : follows_another_mode) return false;
-  if (!assign.ranks.empty() && !exchanges_gradients(assign.mode)) return false;
   std::shared_ptr<Stepper> round = make_stepper(assign);
   if (!round) return false;
   assigned_ = assign.round;
@@ -149,7 +146,6 @@ protocol::Report RoundQueue::report() const {
   report.released = released();
   report.position = script_.position;
   report.base = script_.merger.id();
-  report.high_ranks.assign(script_.high_ranks.begin(), script_.high_ranks.end());
   const auto& refusal = script_.screen.refusal;
   if (refusal && refusal->round <= report.released) report.refused_norm = refusal->norm;
   return report;

@@ -4,7 +4,6 @@
 #include <cstdlib>
 #include <memory>
 #include <new>
-#include <set>
 #include <span>
 
 #include "paceline/base/random.h"
@@ -49,21 +48,20 @@ struct Assignment {
   std::uint64_t step = 0;
   protocol::Mode mode = protocol::Mode::Alone;
   bool is_extra = false;     // It trains the backlog. Neither the step nor a schedule moves on.
-  Ranges parts;              // May be empty. Under a code, each part is a pass of its own.
+  Ranges parts;              // May be empty.
   bool is_screened = false;  // The script calls may_apply().
   bool has_scaler = false;   // As in protocol::Overflow.
   bool is_replay = false;    // Other workers have made the step. It has their means, and no parts.
   protocol::PartRule rule = {};
   std::uint64_t group = 0;  // The group that all-reduces this step, or 0.
   protocol::Audit audit = {};
-  SketchShapes sketches = {};
   bool is_compared = false;  // The norm for may_apply() is only compared with those of the others.
   double cost = 1;           // Mean of protocol::Part::cost over its positions.
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only
-// the vector, `precisions` and `high_ranks`. Between two steps the script's state is a replica, and
-// `position` describes it.
+// the vector and `precisions`. Between two steps the script's state is a replica, and `position`
+// describes it.
 struct ScriptState {
   ScriptState(const protocol::Enroll& script, BufferPool& pool)
       : units(script.units),
@@ -77,9 +75,7 @@ struct ScriptState {
     make_private();
   }
 
-  std::span<float> model() {
-    return std::span(vector.data(), layout.size()).subspan(layout.header());
-  }
+  std::span<float> model() { return vector.subspan(layout.header()); }
   // Gives the replica ids that no other worker has.
   void make_private() { position.weights = position.optimizer = ids.next(); }
   void add_trained(const Ranges& covers, const Ranges& missing) {
@@ -96,9 +92,8 @@ struct ScriptState {
   // calloc() touches no page of a large vector, and only exact steps use it.
   const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
                                                       std::free};
-  std::span<float> vector;             // The header, and then a gradient in the round's layout.
-  std::set<std::uint32_t> high_ranks;  // For the Report, until a round sends them plainly.
-  Precisions precisions;               // Without sketches.
+  std::span<float> vector;  // The header, and then a gradient.
+  Precisions precisions;
   Rng ids;
   protocol::Position position;
   bool is_behind = false;  // The script passes epochs, and its position stays where it was.

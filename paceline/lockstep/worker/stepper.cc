@@ -23,11 +23,7 @@ Action Stepper::begin_step() {
                 .is_replay = round.replay.has_value(),
                 .rule = round.rule,
                 .group = round.route.group,
-                .audit = round.audit,
-                .sketches = exchange_->layout().sketches()};
-  script_.vector = {script_.vector.data(), exchange_->layout().size()};
-  std::erase_if(script_.high_ranks,
-                [&](std::uint32_t tensor) { return !assignment.sketches.contains(tensor); });
+                .audit = round.audit};
   double cost = 0;
   auto part = std::ranges::lower_bound(round.parts, assignment.step, {}, &protocol::Part::step);
   for (; part != round.parts.end() && part->step == assignment.step; ++part) {

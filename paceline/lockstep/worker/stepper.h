@@ -40,7 +40,7 @@ class Stepper {
   void pin() { step_->is_pinned = true; }
   // A driver that imitates a slow machine delays the exchange of a complete gradient, and
   // end_step(), until this time. A part takes its share of the least time for a whole batch.
-  virtual Time floor(Duration of_a_batch, bool is_in_exchange) const;
+  Time floor(Duration of_a_batch, bool is_in_exchange) const;
   virtual void count_overhead(Duration overhead);
   // Returns false if the round cannot go on. It never goes on after abort_step().
   virtual bool end_step(std::vector<float> sample);

@@ -69,7 +69,6 @@ function codeOf(run, isCompared) {
     ["Gradient", (layer) => bytesText(4 * layer.shape[0] * layer.shape[1])],
     ["Travels as", (layer) => bytesText(layer.bytes)],
   ];
-  if (run.field("code_advice")) return el("p.advice", sentence(run.field("code_advice")));
   return isNumber(saved) && pushed > 0 && [
     isCompared && el("h3", runName(run)),
     el("p", `The workers have pushed ${bytesText(pushed)} for ${bytesText(pushed + saved)} of gradients. The code has saved ${saved > 0 ? bytesText(saved) : "nothing"}.`),

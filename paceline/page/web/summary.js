@@ -6,7 +6,7 @@ const VERDICTS = new Map([
   ["same", "Same as one machine"], ["similar", "Similar to one machine"], ["unchecked", "Unchecked"], ["different", "Not exact"],
 ]);
 const MODE_NAMES = new Map([
-  ["alone", "One worker alone"], ["exact", "Split batches"], ["coded", "Gradient code"], ["local", "Local steps"],
+  ["alone", "One worker alone"], ["exact", "Split batches"], ["local", "Local steps"],
 ]);
 
 const isGrave = (alert) => ["lost", "loss", "checkpoint"].includes(alert.kind);

@@ -2,7 +2,6 @@
 #include <deque>
 #include <variant>
 
-#include "paceline/lockstep/exchange/coded.h"
 #include "paceline/lockstep/replica.h"
 #include "paceline/report/observer/lane.h"
 #include "paceline/report/observer/lockstep_lane_state.h"
@@ -52,7 +51,6 @@ class LockstepLane final : public Lane {
     protocol::Mode mode;
     std::uint64_t steps;  // The worker's steps in the round.
     Time assigned;
-    bool is_left_out = false;  // The code has decoded the mean without this worker.
   };
   struct Exchange {
     protocol::ExchangeId id;
@@ -75,7 +73,7 @@ class LockstepLane final : public Lane {
   }
 
   void sent(Time now, const protocol::RollCall& call) {
-    // The Abandon of an exact step follows its roll call. A coded step may still commit.
+    // The Abandon of an exact step follows its roll call.
     if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
     was_late_ = true;
     begin_recovery(now, LaneEvent::Called, call.round);
@@ -86,7 +84,6 @@ class LockstepLane final : public Lane {
   }
 
   void sent(Time now, const protocol::Commit& commit) {
-    note_if_left_out(commit.exchange);
     if (!exchange_ || exchange_->id != commit.exchange) return;
     const Duration spread = reported(commit.spread_nanoseconds);
     exchange_->committed = now - spread;
@@ -111,8 +108,7 @@ class LockstepLane final : public Lane {
   // ---- messages from the worker ----
 
   void received(Time now, const protocol::Bucket& bucket) {
-    note_arrival(now, bucket.exchange,
-                 bucket.index == 0 || bucket.index == core::lockstep::kCodeWord);
+    note_arrival(now, bucket.exchange, bucket.index == 0);
   }
 
   void received(Time now, const protocol::Offer& offer) {
@@ -150,7 +146,6 @@ class LockstepLane final : public Lane {
   }
 
   void begin_recovery(Time now, LaneEvent event, std::uint64_t round) {
-    if (!rounds_.empty() && rounds_.front().is_left_out) leave_out(since_, now);
     apply(now, event);
     rounds_.clear();
     recovery_round_ = round;
@@ -233,13 +228,6 @@ class LockstepLane final : public Lane {
     if (is_last_bucket && !exchange_->arrived) exchange_->arrived = now;
   }
 
-  // Under a code, the others may have the mean before this worker has sent anything.
-  void note_if_left_out(const protocol::ExchangeId& committed) {
-    const auto round = std::ranges::find(rounds_, committed.round, &Round::number);
-    if (round == rounds_.end() || round->mode != protocol::Mode::Coded) return;
-    round->is_left_out = !exchange_ || exchange_->id != committed || !exchange_->arrived;
-  }
-
   void abort_step(Time now) {
     const bool is_committed = exchange_ && exchange_->committed;
     if (!is_committed && core::lockstep::exchanges_gradients(rounds_.front().mode)) {
@@ -255,11 +243,9 @@ class LockstepLane final : public Lane {
   void end_rounds(Time now, const protocol::Report& report) {
     if (report.step_nanoseconds > 0) step_ = reported(report.step_nanoseconds);
     const auto is_over = [&](const Round& round) { return round.number <= report.released; };
-    if (!rounds_.empty() && is_over(rounds_.front()) && rounds_.front().is_left_out)
-      leave_out(since_, now);
     const bool had_exchange = exchange_ && exchange_->id.round <= report.released;
     if (had_exchange) end_exchange(now, report);
-    // Under a code a worker may finish a step without sending anything.
+    // A lone worker finishes its round without sending anything.
     if (std::erase_if(rounds_, is_over) > 0 && !had_exchange && !exchange_) {
       begin(Occupation::Computing, since_ = now);
     }

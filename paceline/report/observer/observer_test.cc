@@ -421,8 +421,7 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   EXPECT_THAT(advice(status, {}), HasSubstr("sit out"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
   EXPECT_THAT(advice(status, {.has_network = true}), HasSubstr("a faster network"));
-  status["mode"] = "coded";
-  status["code"] = "cyclic:s=1";
+  status["mode"] = "exact";
   status["time"] = {{"computing", 0.5}, {"waiting", 0.3}, {"late", 0.2}};
   EXPECT_THAT(advice(status, {}), HasSubstr("Late workers lose 20 %"));
   status["time"] = {{"computing", 0.9}, {"sending", 0.1}};

@@ -63,7 +63,6 @@ using Setting = std::pair<Mode, Compression>;
 constexpr Setting kSparse{Mode::Local, Compression::Sparse};
 constexpr Setting kSettings[] = {{Mode::Alone, Compression::Float32},
                                  {Mode::Exact, Compression::Float32},
-                                 {Mode::Coded, Compression::Float32},
                                  {Mode::Local, Compression::Float32},
                                  kSparse};
 
@@ -72,7 +71,6 @@ Situation forcing(Setting setting, Situation situation) {
   situation.user.compression = compression;
   situation.user.merges = core::lockstep::merges(mode);
   situation.user.forces_sharing = mode == Mode::Exact;
-  if (mode == Mode::Coded) situation.user.code = "frc:s=1";
   return situation;
 }
 
@@ -115,8 +113,6 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
         step = round->step + round->steps;
         // One worker bridges the time in which the others get its weights.
         if (round->route.workers == 1 && round->mode != Mode::Alone) continue;
-        const bool is_whole = round->parts.empty() || round->parts[0].range.count == kUnits;
-        if (is_whole && round->mode == Mode::Exact) continue;  // A whole step has no code.
         const Setting setting{round->mode, round->encoding.compression};
         if (settings.empty() || settings.back() != setting) settings.push_back(setting);
         has_spread_merges |= setting == kSparse && core::lockstep::is_spread(round->route);
@@ -152,9 +148,8 @@ TEST_P(Modes, NoChangeOfPlanLeadsAwayFromTheWeightsAlone) {
   for (const Setting& first : kSettings) {
     for (const Setting& second : kSettings) {
       const auto has = [&](Mode mode) { return first.first == mode || second.first == mode; };
-      const bool has_code = has(Mode::Coded);
-      if (has(Mode::Local) && (has(Mode::Exact) || has_code)) continue;  // No run has both.
-      if (first == second || (has_code && GetParam() > 2)) continue;  // A code has no aggregators.
+      if (has(Mode::Local) && has(Mode::Exact)) continue;  // No run has both.
+      if (first == second) continue;
       SCOPED_TRACE(cat("settings ", &first - kSettings, " and ", &second - kSettings));
       EXPECT_EQ(train(first, second).exit_code, 0);
       EXPECT_THAT(settings, ElementsAre(first, second, first));

@@ -15,7 +15,6 @@ core::agent::Options options_of_agents(const Workload& workload) {
   options.is_script = true;
   options.is_resumed = workload.run.history.resume != nullptr;
   options.engine = core::Engine::Lockstep;
-  options.has_code = !workload.run.code.empty();
   options.min_machines = workload.run.quorum.machines;
   return options;
 }

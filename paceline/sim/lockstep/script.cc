@@ -5,7 +5,6 @@
 #include <cstring>
 #include <utility>
 
-#include "paceline/algo/coding/sketch.h"
 #include "paceline/base/copy.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/hash.h"
@@ -172,13 +171,6 @@ bool Script::merge() {
 void Script::reset_step() {
   is_void_ = false;
   exchanges_ = 0;
-  passes_ = 0;
-}
-
-core::lockstep::Ranges Script::parts_of_pass() const {
-  const core::lockstep::Assignment& assignment = worker_.script().assignment;
-  if (assignment.mode != protocol::Mode::Coded || assignment.parts.empty()) return assignment.parts;
-  return {assignment.parts[passes_]};
 }
 
 std::uint64_t Script::size_of_pass() const {
@@ -187,7 +179,6 @@ std::uint64_t Script::size_of_pass() const {
 
 bool Script::begin_pass() {
   compute_gradient();
-  sketch_gradient();
   half_ = time_of_pass() / (2 * options_.exchanges);
   return go(&Script::send_half, half_);
 }
@@ -201,38 +192,6 @@ Duration Script::time_of_pass() {
 void Script::compute_gradient() {
   learner_.gradient(model_, parts_of_pass(), exchanges_ + 1 == options_.exchanges, is_shared(),
                     worker_.script().model());
-}
-
-void Script::sketch_gradient() {
-  std::span<float> rest = worker_.script().model();
-  const core::lockstep::SketchShapes& shapes = worker_.script().assignment.sketches;
-  for (std::uint32_t i = 0; i < options_.enroll.tensors.size(); ++i) {
-    const TensorShape tensor = options_.enroll.tensors[i].matrix();
-    if (shapes.contains(i)) {
-      const std::vector<float> sketch = coding::LayerSketch(tensor, shapes.at(i)).of(rest);
-      std::ranges::copy(rest.subspan(tensor.size()), std::ranges::copy(sketch, rest.begin()).out);
-    }
-    rest = rest.subspan(shapes.contains(i) ? shapes.at(i).size() : tensor.size());
-  }
-}
-
-// A failed check makes the step void, as it does for a real script under a code.
-bool Script::rebuild_gradient() {
-  core::lockstep::ScriptState& state = worker_.script();
-  std::span<float> rest = state.model();
-  for (std::uint32_t i = 0; i < options_.enroll.tensors.size(); ++i) {
-    const TensorShape tensor = options_.enroll.tensors[i].matrix();
-    if (state.assignment.sketches.contains(i)) {
-      coding::LayerSketch layer(tensor, state.assignment.sketches.at(i));
-      std::vector<float> mean(tensor.size());
-      if (!layer.rebuild(rest, coding::kTolerance, mean)) state.high_ranks.insert(i);
-      std::shift_right(rest.begin(), rest.end(),
-                       static_cast<std::ptrdiff_t>(mean.size() - layer.size()));
-      std::ranges::copy(mean, rest.begin());
-    }
-    rest = rest.subspan(tensor.size());
-  }
-  return state.high_ranks.empty();
 }
 
 bool Script::send_half() {
@@ -250,22 +209,14 @@ bool Script::end_pass() {
   }
   worker_.rounds().gradient_step()->vote(vote());
   worker_.rounds().gradient_step()->ready(0, weight);
-  return next_pass();
-}
-
-bool Script::next_pass() {
-  const core::lockstep::Assignment& assignment = worker_.script().assignment;
-  const bool has_more =
-      assignment.mode == protocol::Mode::Coded && ++passes_ < assignment.parts.size();
-  return go(has_more && !worker_.rounds().gradient_step()->has_outcome() ? &Script::begin_pass
-                                                                         : &Script::await_mean);
+  return go(&Script::await_mean);
 }
 
 bool Script::await_mean() {
   const core::lockstep::Outcome outcome = worker_.loop().await_mean();
   if (outcome == core::lockstep::Outcome::Wait) return false;
   if (outcome == core::lockstep::Outcome::Resend) return go(&Script::end_pass);
-  is_void_ = outcome == core::lockstep::Outcome::Void || !rebuild_gradient();
+  is_void_ = outcome == core::lockstep::Outcome::Void;
   if (!is_void_) update(worker_.script().commit.weight);
   return go(&Script::end_exchange);
 }
@@ -289,7 +240,6 @@ void Script::update(double weight) {
 }
 
 bool Script::end_exchange() {
-  passes_ = 0;
   return go(++exchanges_ < options_.exchanges ? &Script::begin_pass : &Script::end_step);
 }
 

@@ -68,14 +68,11 @@ class Script {
   bool serve(core::lockstep::Action action);
   void reset_step();
   std::uint64_t size_of_pass() const;
-  bool next_pass();
   bool is_shared() const {
     return core::lockstep::exchanges_gradients(worker_.script().assignment.mode);
   }
-  core::lockstep::Ranges parts_of_pass() const;
+  const core::lockstep::Ranges& parts_of_pass() const { return worker_.script().assignment.parts; }
   protocol::Vote vote() const;
-  void sketch_gradient();
-  bool rebuild_gradient();
   void check(std::string wrong);
 
   Options options_;
@@ -95,7 +92,6 @@ class Script {
   Time busy_until_{};
   Duration half_{};  // Duration of half the pass.
   std::uint32_t exchanges_ = 0;
-  std::size_t passes_ = 0;  // Under a code an exchange has several.
   bool is_void_ = false;
 };
 

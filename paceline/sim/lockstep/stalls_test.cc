@@ -141,20 +141,6 @@ TEST(Stalls, AFrozenHostHoldsUpNobodyWithItsAggregator) {
   }
 }
 
-TEST(Stalls, ACodeLosesNoTimeUnlessTooManyAreLate) {
-  lockstep::Setup setup = equal(4);
-  setup.run.forces_sharing = false;
-  setup.run.code = "frc:s=1";
-  const double calm = run_exactly(setup).seconds;
-  const Outcome one = run_exactly(frozen(setup, 1, seconds(20)));
-  EXPECT_LT(one.seconds, calm + 0.05);
-  EXPECT_EQ(one.stats.lockstep->repeated_steps, 0U);
-  EXPECT_GT(one.shares[1], 0U);
-  const Outcome group = run_exactly(frozen(frozen(setup, 2, seconds(10)), 3, seconds(10)));
-  EXPECT_LT(group.seconds, calm + 10.0 / 2 + 0.5);
-  EXPECT_EQ(group.stats.lockstep->repeated_steps, 1U);
-}
-
 TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   lockstep::Setup setup = equal(3);
   setup.run.transport = core::Transport::Collective;

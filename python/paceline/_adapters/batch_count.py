@@ -52,7 +52,7 @@ class BatchCount:
         count, accumulation = self._count, self._accumulation
         period, position = max(1, progress.period) * accumulation, window.index * accumulation
         self._length, self._period = length, 1
-        if window.assignment is None or window.assignment.mode in ("pushed", "coded"):
+        if window.assignment is None or window.assignment.mode == "pushed":
             return 0
         if window.assignment.is_extra:  # The script must step after its last batch.
             return -(count + len(window.iterations)) % period

@@ -21,6 +21,7 @@ import torch
 
 from paceline import _compat, _patches
 from paceline._adapters.decisions import Decider, Decisions
+from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._state import state
 from paceline._state.replica import Progress
@@ -50,8 +51,9 @@ def refuse_unsupported(trainer: Any, is_lockstep: bool) -> None:
             )
         if _is(callback, "BaseFinetuning") and not is_lockstep:
             raise InvalidArgument(
-                f"{type(callback).__name__} trains further parameters later, but under --sync the servers hold one fixed model",
-                "leave --sync out",
+                f"{type(callback).__name__} trains further parameters later, "
+                f"but under {advice.SERVER_OPTION} the servers hold one fixed model",
+                f"leave {advice.SERVER_OPTION} out",
             )
 
 

@@ -22,7 +22,6 @@ from paceline._base.backend import Effect
 from paceline._base.process import logger
 from paceline._data import stream
 from paceline._data.division import Division, Iteration
-from paceline._data.generators import mix_seed, seed_all
 from paceline._data.order import Order
 from paceline._data.prefetcher import Prefetcher, loader_inside
 from paceline._step.session import Session
@@ -250,7 +249,6 @@ class OwnDataLoop:
     def __init__(self, session: Session, accumulation: int) -> None:
         self._session = session
         self._is_stale = False  # Whether the gradient belongs to a model that the run has replaced.
-        self._draws = 0  # Batches drawn in this window.
         session.configure(division=Division(accumulation=accumulation), has_own_loop=True)
         session.watch_updates(self._on_update)
 
@@ -263,21 +261,11 @@ class OwnDataLoop:
             session.use_own_data(whole)
             self._begin()
         if torch.is_grad_enabled():
-            self._seed_draw()
             session.recorder.follow_step(False)
         assert session.window
         division = session.setup.division
         size = sum(division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.window.parts)
         return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
-
-    def _seed_draw(self) -> None:
-        """Under a gradient code, all workers of a partition must draw the same batch, whatever one of them has drawn since its step."""
-        session, accumulation = self._session, self._session.setup.division.accumulation
-        if session.window and session.window.iterations[0].seed is not None and session.gradients.backward_passes >= accumulation:
-            self._next_window()  # A GradScaler has left out the optimizer's step.
-        if session.window and (seed := session.window.iterations[0].seed) is not None:
-            self._draws += 1
-            seed_all(mix_seed(seed, self._draws))
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         session = self._session
@@ -306,5 +294,4 @@ class OwnDataLoop:
     def _next_window(self) -> None:
         session = self._session
         window = session.next_window() or session.dummy_window()
-        self._draws = 0
         session.begin_iteration(window.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)

@@ -156,7 +156,7 @@ class _Loss:
             self._sum = gradients.loss
 
     def end_step(self, work: Work) -> None:
-        """Records the loss of a step, unless this worker has had only a dummy. Under a code the last partition brings it."""
+        """Records the loss of a step, unless this worker has had only a dummy."""
         if not (work.window.assignment and work.window.weight) or self._session.gradients.is_void:
             metrics = _compat.trl_metrics(self._trainer)
             for name in metrics.keys() - {"num_tokens"}:
@@ -439,7 +439,7 @@ class _Training:
             self._events.add(name, values[ARGUMENTS[name]])
         elif step and name == "on_step_begin":
             key = step.window.step, self._session.cursor.restores
-            if is_visible := key != self._begun and (step.window.counts or step.window.is_partial or step.window.is_dry_run):
+            if is_visible := key != self._begun and (step.window.counts or step.window.is_dry_run):
                 self._begun, self._substeps = key, 0
         elif step and self._work and name == "on_substep_end":
             is_visible = step.window.counts and self._substeps < self._work.accumulation - 1

@@ -15,7 +15,7 @@ from transformers import Trainer
 from transformers.hyperparameter_search import ALL_HYPERPARAMETER_SEARCH_BACKENDS, default_hp_search_backend
 from transformers.trainer_utils import BestRun, HPSearchBackend, default_compute_objective
 
-from paceline._base import environment
+from paceline._base import advice, environment
 from paceline._base.process import logger
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument, Unavailable
@@ -31,7 +31,10 @@ def announce(trial: Any, session: Session) -> None:
 def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     options = inspect.signature(Trainer.hyperparameter_search).bind(trainer, *args, **kwargs).arguments
     if session.settings.policy and options.get("n_trials") != 1:
-        raise InvalidArgument("hyperparameter_search trains several models, but under --sync the servers hold one", "leave --sync out")
+        raise InvalidArgument(
+            f"hyperparameter_search trains several models, but under {advice.SERVER_OPTION} the servers hold one",
+            f"leave {advice.SERVER_OPTION} out",
+        )
     backend = HPSearchBackend(options.get("backend") or default_hp_search_backend())
     if session.settings.is_main_now:
         if backend != HPSearchBackend.OPTUNA:

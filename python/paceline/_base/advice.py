@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from typing import Literal
 
+from paceline._base import environment
+
 WHOLE_BATCHES = "With --split-batches off, each batch stays whole"
 SLICED_BATCHES = "--split-batches on slices the batches anyway, as DDP does, and so changes the training"
+
+# The option with which the user has chosen the parameter server.
+SERVER_OPTION = "--code" if environment.settings and environment.settings.code else "--sync"
 
 # Who has given the objects of the present training to the run. Transformers and Lightning both have a Trainer.
 caller: Literal["script", "Accelerate", "Fabric", "Trainer"] = "script"

@@ -16,8 +16,7 @@ import torch
 ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
 
-Mode = Literal["alone", "exact", "coded", "local", "pushed"]  # The last one is that of the parameter server.
-Sketches = Sequence[tuple[int, int, int]]  # Each has the index of a tensor, and the columns and rows of its `coding::SketchShape`.
+Mode = Literal["alone", "exact", "local", "pushed"]  # The last one is that of the parameter server.
 
 
 class Phase(NamedTuple):
@@ -134,7 +133,6 @@ class Projection:
     tolerance: float = 0.0
     draws: int = 0
     nanoseconds: int = 0
-    has_low_rank: bool = False
     roundoff: float = 0.0
     shapes: int = 0
 
@@ -204,15 +202,7 @@ class Exchange(Protocol):
         """Allows the run to send the vector from `offset` to its end.
 
         A backward pass fills the vector from its end, so each call has a lower offset. The offset 0 completes the vector.
-
-        Under a gradient code, pass the vector's length to make an exchange that bypasses the code, such as a vote.
         """
-
-    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
-        """Reports gradients whose matrix rank is too high for their sketches. Returns whether the step may send them uncompressed."""
-
-    def has_outcome(self) -> bool:
-        """Says whether `await_mean` would return at once."""
 
     def await_mean(self) -> float | None:
         """Waits until the vector holds the weighted mean. Returns the sum of the weights, or None if the step is void."""
@@ -220,7 +210,7 @@ class Exchange(Protocol):
 
 @dataclasses.dataclass(frozen=True)
 class Assignment:
-    """The worker trains these parts in one optimizer step. Under a code each part is a partition. Steps count from the run's start."""
+    """The worker trains these parts in one optimizer step. Steps count from the run's start."""
 
     step: int
     mode: Mode
@@ -241,7 +231,6 @@ class Assignment:
     # gradient, and waits for the new parameters.
     on_gradient: Callable[[int], None] | None = None
     push: Callable[[float], None] | None = None
-    sketches: Sketches = ()  # Low-rank sketches that travel in place of their tensors' gradients.
 
 
 class Reason(enum.Enum):

@@ -100,7 +100,7 @@ class Division:
 
     def partition(self, part: Part, seed: int, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
         """Returns the iterations of a code's partition. All workers that compute it have the same `seed`."""
-        iterations = self.iterations(Assignment(part.step, "coded", [part]), batches_of, dummy)
+        iterations = self.iterations(Assignment(part.step, "pushed", [part]), batches_of, dummy)
         if self.keeps_iterations:
             missing = self.accumulation - len(iterations)  # Dummies fill a short window, because the script counts its batches.
             iterations = self.as_one_gradient(
@@ -114,7 +114,7 @@ class Division:
     def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
         """Gives each iteration a factor, so that their gradients can travel as one sum.
 
-        A push or a code's partition has only one weight, but it may hold unequal shares of the window's batches.
+        A push has only one weight, but it may hold unequal shares of the window's batches.
         """
         total = sum(iteration.weight for iteration in slices) or 1.0
         return [

@@ -23,6 +23,9 @@ _SEGMENT, _LEAST_SEGMENT = 1 << 21, 1 << 18
 class Engine(Exchange, Protocol):
     """The calls of `GradientStepper` in paceline/lockstep/worker/gradient_stepper.h."""
 
+    def has_outcome(self) -> bool:
+        """Says whether `await_mean` would return at once."""
+
     def offer(self, weight: float, norm: float) -> None: ...
 
     def await_sum(self, count_open: Callable[[], int]) -> float | None: ...
@@ -72,8 +75,7 @@ class CollectiveExchange:
         self._header, self._types = len(model.names) + 1, model.gradient_types(is_scaled)
         self.vector = torch.empty(self._header + model.offsets[model.buffer_count], dtype=torch.float32, device=device)
         self.flat = TypedView(model, self.vector[self._header :], self._types)
-        self.vote, self.tally, self.has_outcome, self.count_overhead = engine.vote, engine.tally, engine.has_outcome, engine.count_overhead
-        self.refuse_sketches = engine.refuse_sketches
+        self.vote, self.tally, self.count_overhead = engine.vote, engine.tally, engine.count_overhead
         self._engine, self._group = engine, group
         group.has_outcome = engine.has_outcome
         self._has_same_types: Callable[[], bool] = lambda: model.gradient_types(is_scaled) == self._types

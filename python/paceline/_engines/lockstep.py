@@ -118,11 +118,7 @@ class LockstepBackend:
         fields = self._position()
         ranges = [(part["begin"], part["count"]) for part in fields["parts"]]
         parts = [part for first, count in ranges for part in self._by_step(first, first + count)]
-        if fields["mode"] == "coded":  # Each part is a partition, even if it is empty.
-            parts = [Part(first // self._units, first % self._units, first % self._units + count) for first, count in ranges]
-        exchange = self if fields["mode"] in ("exact", "coded") else None
-        if fields["floats"] != len(self.vector):
-            self.vector = transfers.floats_at(self.vector.data_ptr(), fields["floats"])
+        exchange = self if fields["mode"] == "exact" else None
         audit = _audit(**fields["audit"])
         if exchange and not audit.number:
             self._replica.base.drop()
@@ -150,7 +146,6 @@ class LockstepBackend:
             fields["has_scaler"],
             collective=self._begin_collective if self._collective else None,
             audit=audit,
-            sketches=[(sketch["tensor"], sketch["columns"], sketch["rows"]) for sketch in fields["sketches"]],
             flat=None if fields["has_scaler"] else self._flat,  # The search for an overflow reads the vector.
             is_compared=fields["is_compared"],
         )
@@ -369,11 +364,6 @@ class LockstepBackend:
 
     def count_overhead(self, seconds: float) -> None:
         self._library.paceline_lockstep_count_overhead(seconds)
-
-    def refuse_sketches(self, tensors: Sequence[int]) -> bool:
-        for tensor in tensors:
-            self._library.paceline_lockstep_high_rank(tensor)
-        return True
 
     def has_outcome(self) -> bool:
         return bool(self._library.paceline_lockstep_has_outcome())

@@ -62,16 +62,19 @@ def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
 def check_wrappers(replica: Replica) -> None:
     """Raises InvalidArgument if the script wraps its optimizer in one that the servers do not know."""
     if wrappers := replica.unknown_wrappers:
-        raise InvalidArgument(f"under --sync the servers cannot apply the wrapper {type(wrappers[0]).__name__}", "leave out --sync")
+        raise InvalidArgument(
+            f"under {advice.SERVER_OPTION} the servers cannot apply the wrapper {type(wrappers[0]).__name__}",
+            f"leave out {advice.SERVER_OPTION}",
+        )
 
 
 def _check_repeatable(replica: Replica) -> None:
     """The servers decode a wrong sum if two workers compute different gradients for one batch."""
     if replica.order is None:
-        fix = advice.choose("give the loader to paceline.prepare(), or leave out --sync", "leave out --sync")
-        raise InvalidArgument("--sync with --code needs a shared DataLoader", fix)
+        fix = advice.choose("give the loader to paceline.prepare(), or leave out --code", "leave out --code")
+        raise InvalidArgument("a gradient code needs a shared DataLoader", fix)
     if replica.scalers:
-        raise InvalidArgument("--sync with --code cannot use a GradScaler, because the workers' scales differ", "leave out --sync")
+        raise InvalidArgument("a gradient code cannot use a GradScaler, because the workers' scales differ", "leave out --code")
 
 
 def _shuffling_text(order: object) -> str:

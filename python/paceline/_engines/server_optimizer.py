@@ -14,7 +14,7 @@ from paceline._engines import bnb_adam
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
 
-_WAY_OUT = "leave out --sync: the workers then run the script's own optimizer"
+_WAY_OUT = f"leave out {advice.SERVER_OPTION}: the workers then run the script's own optimizer"
 _NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}
 _FLOAT = torch.finfo(torch.float32)
 _DECAY = (0, 1 - _FLOAT.eps / 4)  # Larger values round to 1.
@@ -45,7 +45,7 @@ class ServerOptimizer:
 
     def __init__(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> None:
         if len(optimizers) != 1:
-            raise InvalidArgument(f"under --sync the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
+            raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
         (self._optimizer,) = optimizers
         self._groups = {parameter: number for number, group in enumerate(self._optimizer.param_groups) for parameter in group["params"]}
         self._model = model
@@ -54,7 +54,9 @@ class ServerOptimizer:
         ]:
             raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
         if bnb_adam.is_adam(self._optimizer) and (options := bnb_adam.other_options(self._optimizer)):
-            raise InvalidArgument(f"under --sync the servers cannot apply bitsandbytes' own setting of {options[0]}", _WAY_OUT)
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}", _WAY_OUT
+            )
         self.configs = [_config_of(self._optimizer, group) for group in self._optimizer.param_groups]
         for config in self.configs:
             if config.get("momentum") == 0:  # A scheduler may raise it from 0, and then the servers need a velocity.
@@ -103,17 +105,18 @@ class ServerOptimizer:
         """
         groups = [_config_of(self._optimizer, group) | {"lr": float(group["lr"])} for group in self._optimizer.param_groups]
         if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
-            raise InvalidArgument("under --sync the optimizer's groups of parameters may not change", _WAY_OUT)
+            raise InvalidArgument(f"under {advice.SERVER_OPTION} the optimizer's groups of parameters may not change", _WAY_OUT)
         if any(group.get("momentum") and not config["momentum"] for group, config in zip(groups, self.configs)):
             raise InvalidArgument(
-                "the script has raised SGD's momentum from 0, but under --sync the servers keep no velocity for that optimizer",
+                "the script has raised SGD's momentum from 0, "
+                f"but under {advice.SERVER_OPTION} the servers keep no velocity for that optimizer",
                 f"give SGD() a momentum above 0 and set it to 0 afterwards, or {_WAY_OUT}",
             )
         for group in groups:
             for key, (least, limit) in _RANGES.items():
                 if not least <= group.get(key, least) < limit:
                     raise InvalidArgument(
-                        f"under --sync the servers cannot apply {key} = {group[key]}", f"check the scheduler, or {_WAY_OUT}"
+                        f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {group[key]}", f"check the scheduler, or {_WAY_OUT}"
                     )
         return groups
 
@@ -133,14 +136,14 @@ class ServerOptimizer:
     def check_update(self, is_first: bool) -> None:
         """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""
         if not is_first:
-            raise InvalidArgument("under --sync a batch has one optimizer.step(), and this one has more", _WAY_OUT)
+            raise InvalidArgument(f"under {advice.SERVER_OPTION} a batch has one optimizer.step(), and this one has more", _WAY_OUT)
 
     def check_skipped(self) -> None:
         """The script has made a backward pass without a step. That is right only if it drops the gradient, as GradScaler does."""
         gradients = [parameter.grad.to_dense() for parameter in self._model.parameters if parameter.grad is not None]
         if any(gradient.any() for gradient in gradients) and all(gradient.isfinite().all() for gradient in gradients):
             raise InvalidArgument(
-                "under --sync each batch needs an optimizer.step(), and this script accumulates gradients",
+                f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), and this script accumulates gradients",
                 f"{advice.accumulation()} and step after each epoch's last batch too, or {_WAY_OUT}",
             )
 
@@ -166,7 +169,7 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
     unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
     if name is None or unknown:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
-        raise InvalidArgument(f"under --sync the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
+        raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
     config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": float(group["weight_decay"])}
     if name == "sgd":
         return config | {"momentum": float(group["momentum"]), "nesterov": bool(group["nesterov"] and group["momentum"])}

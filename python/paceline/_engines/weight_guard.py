@@ -7,6 +7,7 @@ from collections.abc import Callable
 import torch
 
 from paceline import _compat
+from paceline._base import advice
 from paceline._state.tensors import FlatModel, chunks_of
 from paceline.errors import InvalidArgument
 
@@ -43,9 +44,10 @@ class WeightGuard:
         self.compare()
         if self._changed:
             raise InvalidArgument(
-                f"the script has changed the parameter {self._changed} by itself, but under --sync only the servers' optimizer may do that",
+                f"the script has changed the parameter {self._changed} by itself, "
+                f"but under {advice.SERVER_OPTION} only the servers' optimizer may do that",
                 "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, load weights before the first batch, "
-                "and give an Embedding no max_norm. Or leave out --sync",
+                f"and give an Embedding no max_norm. Or leave out {advice.SERVER_OPTION}",
             )
 
     def _checksums(self) -> torch.Tensor:

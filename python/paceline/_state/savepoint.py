@@ -24,9 +24,6 @@ class Savepoint:
     def roll_back(self) -> None:
         self._model.restore_buffers(self._buffers)
         if not self._model.added:  # A new layer keeps the weights that it has drawn.
-            self.restore_generators()
+            Generators().load(self._generators)
         for parameter, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.
             parameter.grad = parameter.grad.zero_() if had_gradient and parameter.grad is not None else None
-
-    def restore_generators(self) -> None:
-        Generators().load(self._generators)

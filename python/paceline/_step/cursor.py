@@ -51,10 +51,6 @@ class Pending(enum.Enum):
     SYNC = enum.auto()  # This worker has missed the step before a sync point. It gets a dummy, so that its framework validates or saves.
 
 
-def _kind_of(assignment: Assignment) -> Kind:
-    return Kind.EXTRA if assignment.is_extra else Kind.STEP
-
-
 @dataclasses.dataclass
 class AuditState:
     """The batches of an audit, and the windows that it still needs."""
@@ -245,16 +241,16 @@ class Cursor:
             return None
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
-        iterations = [] if assignment.mode == "coded" else self._iterations(assignment)
+        iterations = self._iterations(assignment)
         start = Start.REPEATABLE if is_repeatable else Start.VOID if is_void else Start.PINNED
         index = step - progress.epoch_start
-        window = Window(_kind_of(assignment), step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
-        window = window if iterations else self.partition(window, 0)
+        kind = Kind.EXTRA if assignment.is_extra else Kind.STEP
+        window = Window(kind, step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
             self._setup.stream.window(window.index + 1)  # The adapters must know whether this step is the epoch's last.
         if isinstance(order, Order) and window.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.
-            for kind, text in order.differences(progress.epoch, self._setup.division.accumulation):
-                self._backend.report(Effect.DIFFERENCE, kind, text)
+            for name, text in order.differences(progress.epoch, self._setup.division.accumulation):
+                self._backend.report(Effect.DIFFERENCE, name, text)
         self.has_had_window = True
         return window
 
@@ -267,7 +263,7 @@ class Cursor:
         return count is not None
 
     def _iterations(self, assignment: Assignment) -> list[Iteration]:
-        if self._setup.settings.code and not self._backend.replicates:  # On the parameter server, each window is one partition.
+        if self._setup.settings.code:  # Each window is one partition.
             return self._partition_iterations(assignment.parts[0])
         division = self._division()
         if self._setup.order:
@@ -280,9 +276,8 @@ class Cursor:
 
     def _partition_iterations(self, part: Part) -> list[Iteration]:
         setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
-        if setup.order:
-            return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
-        return [Iteration(None, (part.end - part.begin) / setup.division.units, seed=seed)]
+        assert setup.order, "a gradient code needs a shared loader"
+        return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
 
     def _division(self) -> Division:
         return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
@@ -302,15 +297,6 @@ class Cursor:
         return self._setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
 
     # ---- other windows, and reading ahead ----
-
-    def partition(self, window: Window, number: int) -> Window:
-        """Returns a window of the same coded step. Once the step has its outcome, one dummy replaces the partitions that are left."""
-        assignment = window.assignment
-        assert assignment and assignment.exchange
-        left = [] if assignment.exchange.has_outcome() else assignment.parts[number:]
-        iterations = self._partition_iterations(left[0] if left else Part(assignment.step, 0, 0))
-        kind = Kind.PARTIAL if len(left) > 1 else _kind_of(assignment)
-        return dataclasses.replace(window, kind=kind, iterations=iterations, partition=number)
 
     def whole_repeat(self, window: Window) -> Window:
         """Returns a window that repeats a step in which only some workers have skipped their parts.
@@ -350,11 +336,7 @@ class Cursor:
         steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._epoch_end(), later)
         if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
             steps = (dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps)
-        if window.assignment is None or window.assignment.mode != "coded":
-            return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
-        left = window.assignment.parts[window.partition + 1 :] if window.is_partial else []
-        parts = itertools.chain(left, (part for upcoming in steps for part in upcoming.parts or [Part(upcoming.step, 0, 0)]))
-        return itertools.chain(own, itertools.chain.from_iterable(map(self._partition_iterations, parts)))
+        return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
 
     def _is_divided_by_cost(self, window: Window) -> bool:
         is_exact = window.assignment is not None and window.assignment.mode == "exact"

@@ -12,7 +12,6 @@ import functools
 import itertools
 import math
 import threading
-import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, SupportsFloat
 
@@ -24,7 +23,6 @@ from paceline._base.backend import Assignment, Exchange, Rerouted, ValueSource, 
 from paceline._base.clock import clock
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel, FlatView
-from paceline._step.low_rank import SketchedView
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 from paceline._step.step_loss import StepLoss, Term
@@ -58,10 +56,9 @@ class _Route:
     Invariant: all buckets of a gradient take one route. `exchange` and `flat` are those of the last gradient.
     """
 
-    def __init__(self, model: FlatModel, own: Exchange, assignment: Assignment, sketched: SketchedView | None) -> None:
+    def __init__(self, model: FlatModel, own: Exchange, assignment: Assignment) -> None:
         self._model, self._collective = model, assignment.collective
-        self._own_flat = sketched or assignment.flat or model.cached_view(own.vector)
-        self.overlaps = assignment.mode != "coded"
+        self._own_flat = assignment.flat or model.cached_view(own.vector)
         self.own = self.exchange = own
         self.flat: FlatView | None = None
 
@@ -100,7 +97,7 @@ class GradientAverager:
     vote
         The step's vote on skipped iterations, if it has one.
     loss
-        Loss that travels in the header, and its mean after the exchange. A gradient code decodes it like a gradient.
+        Loss that travels in the header, and its mean after the exchange.
     ballot, tallied
         This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`).
     is_audit_only
@@ -121,7 +118,6 @@ class GradientAverager:
         self._model = model
         self._scalers = scalers
         self._route: _Route | None = None  # None unless the step exchanges gradients.
-        self._sketched: SketchedView | None = None
         self._screen: Callable[[float], object] | None = None
         self._screened: int | None = None  # Count of writes when the gradients passed the screen.
         self._assignment: Assignment | None = None
@@ -192,11 +188,7 @@ class GradientAverager:
     ) -> None:
         """Begins a step. With None, backward passes are only counted."""
         self._model.copier.wait()
-        self._route = None
-        if exchange and assignment:
-            if not self._sketched or self._sketched.sketches != assignment.sketches:
-                self._sketched = SketchedView(self._model, exchange.vector, assignment.sketches) if assignment.sketches else None
-            self._route = _Route(self._model, exchange, assignment, self._sketched)
+        self._route = _Route(self._model, exchange, assignment) if exchange and assignment else None
         self._screen, self._screened = screen, None
         self._assignment, self._compared = assignment, []
         self._complete.clear()  # An exception may have ended the last backward pass.
@@ -231,7 +223,7 @@ class GradientAverager:
             self._complete.add(index)
             if self.on_gradient and not (self.deferred or self.accumulator):
                 self.on_gradient(index)
-            elif self._overlaps and self._route and self._route.overlaps and not (self.deferred or self.is_void or self.accumulator):
+            elif self._overlaps and self._route and not (self.deferred or self.is_void or self.accumulator):
                 self._send_complete_buckets(index)
             else:
                 self._quiet = range(len(self._model.names))
@@ -338,9 +330,6 @@ class GradientAverager:
             self._overlaps = False
             self._receive(self._send(), is_resent=True)
             return
-        if self._sketched and not self._rebuild(self._sketched, exchange):
-            self.is_void = True
-            return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
         self.tallied = SchedulerBallot(tally.result.scheduler_source, tally.result.scheduler_value)
@@ -362,33 +351,6 @@ class GradientAverager:
             exchange.count_overhead(model.copier.run(store, [*buffers, *targets]))
         else:  # The vector is already on the device, so the copy needs no side stream.
             store()
-
-    def _rebuild(self, flat: SketchedView, exchange: Exchange) -> bool:
-        """Finds the means of the sketched gradients. Returns False if the step is void."""
-        began = time.monotonic()
-        failed = flat.rebuild()
-        exchange.count_overhead(time.monotonic() - began)
-        return not failed or (exchange.refuse_sketches(failed) and self._send_uncompressed(failed, flat, exchange))
-
-    def _send_uncompressed(self, tensors: list[int], flat: SketchedView, exchange: Exchange) -> bool:
-        """The vector has no room for these gradients, so they pass through it chunk by chunk."""
-        model, kept = self._model, exchange.vector.clone()
-        sizes = [model.shapes[index].numel() for index in tensors]
-        values = kept.new_zeros(sum(sizes))
-        for index, part in zip(tensors, values.split(sizes)):
-            flat.means[index] = mean = part.view(model.shapes[index])
-            if (gradient := model.parameters[index - model.buffer_count].grad) is not None:
-                mean.copy_(gradient.to_dense()).div_(float(self._scale))
-        room = flat.span(range(model.buffer_count, len(model.names)))
-        for chunk in values.split(len(room)):
-            room[: len(chunk)] = chunk
-            exchange.vote(Vote(needs_resend=True))
-            exchange.ready(0, float(self._sent_weight))
-            if exchange.await_mean() is None:
-                return False
-            chunk.copy_(room[: len(chunk)])
-        exchange.vector.copy_(kept)
-        return True
 
     def _new_target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
         """Replaces a gradient that cannot take the mean. Returns the new one if it is dense, and still needs the mean."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from paceline._agreement import facts, frozen, origin
 from paceline._agreement.samples import AUGMENTED
-from paceline._base import environment, versions
+from paceline._base import advice, environment, versions
 from paceline._base.backend import Backend, Effect, Enrollment, report_unchecked
 from paceline._data.generators import offset_seeds
 from paceline._patches import torchrun
@@ -92,8 +92,9 @@ class Membership:
             backend = self._enrolled[0]
             if not backend.replicates:
                 raise InvalidArgument(
-                    "the script trains a second time, or trains further parameters, but under --sync the servers hold one fixed model",
-                    "leave --sync out, or start a run for each phase",
+                    "the script trains a second time, or trains further parameters, "
+                    f"but under {advice.SERVER_OPTION} the servers hold one fixed model",
+                    f"leave {advice.SERVER_OPTION} out, or start a run for each phase",
                 )
             backend.begin_phase(enrollment, replica)
         else:

@@ -90,7 +90,7 @@ class Session:
         self.components = Components()
         self.phase: OpenPhase | None = None  # None until the training has joined the run.
         self._update_guard.on_update = None
-        self._paused: Step | None = None  # Step that waits between two of its windows, or until a dummy window has ended.
+        self._paused: Step | None = None  # Step that waits for its repeat, or until a dummy window has ended.
         self.has_committed = True  # Whether the last window has moved the replica.
         self._left: Step | None = None  # Step in which the script has left its loop, perhaps by an exception.
 
@@ -356,9 +356,7 @@ class Session:
             for watcher in self._watchers:
                 watcher.after_window(step)
             self.has_committed = step.may_commit
-            if step.window.is_partial:
-                self._pause(step, self.cursor.partition(step.window, step.window.partition + 1))
-            elif step.needs_whole_repeat:
+            if step.needs_whole_repeat:
                 self._paused = self._join().new_step(self.cursor.whole_repeat(step.window))
 
     # ---- waits and dummy windows ----
@@ -382,7 +380,7 @@ class Session:
         """
         self._join()
         if self.step and self.step.window.kind not in (Kind.DUMMY, Kind.SCHEDULER_CHECK) and not self.step.has_trained:
-            self._pause(self.step, self.step.window)
+            self._pause(self.step)
         self.end_window()
         return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
 
@@ -401,14 +399,14 @@ class Session:
             return None
         for schedule in schedules:
             schedule.begin_check()
-        self._pause(step, step.window)
+        self._pause(step)
         return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK)))
 
-    def _pause(self, step: Step, following: Window) -> None:
+    def _pause(self, step: Step) -> None:
         for watcher in self._watchers:
             watcher.end_iteration(step)
             watcher.pause_window(step)
-        step.pause(following)
+        step.pause()
         self._paused, self.step = step, None
 
     # ---- the end of an epoch and of the script ----
@@ -436,9 +434,9 @@ class Session:
         self._left = step
         is_untrained = not self.has_trained
         if step and is_untrained and step.window.is_dry_run:  # The dry run has measured nothing, so the next loop repeats it.
-            self._pause(step, step.window)
-        if step and is_untrained and (step.window.counts or step.window.is_partial) and self.backend.replicates:
-            self._pause(step, step.window)
+            self._pause(step)
+        if step and is_untrained and step.window.counts and self.backend.replicates:
+            self._pause(step)
         self.end_window()
         self._paused = None  # `Backend.flush` withdraws the step.
         if step:

@@ -64,13 +64,6 @@ class Setup:
     can_cut: bool = False  # Whether the script can compute a part in several iterations.
     is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
 
-    def __post_init__(self) -> None:
-        if self.shares_whole_batches and self.settings.code:
-            raise InvalidArgument(
-                "a gradient code needs split batches",
-                "let the workers split the batches, or add --sync bsp to average the gradients of whole batches",
-            )
-
     @property
     def keeps_batches_whole(self) -> bool:
         """Whether the user forbids the workers to divide a batch among them."""
@@ -79,7 +72,7 @@ class Setup:
     @property
     def has_one_exchange(self) -> bool:
         """Whether a window's gradient travels only once, however many batches it has."""
-        return bool(self.settings.code or self.settings.policy)
+        return bool(self.settings.policy)
 
     @property
     def must_slice(self) -> bool:

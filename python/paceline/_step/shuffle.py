@@ -39,7 +39,7 @@ class SeedVote:
         vote = self._cast(last)
         if exchange := assignment.exchange:
             exchange.vote(vote)
-            exchange.ready(len(exchange.vector) if assignment.mode == "coded" else 0, 0.0)  # Without weight no vector travels.
+            exchange.ready(0, 0.0)  # Without weight no vector travels.
             if exchange.await_mean() is None:
                 return None
             vote = exchange.tally().result

@@ -21,7 +21,6 @@ from paceline._data.generators import seed_all
 from paceline._state.replica import Replica
 from paceline._state.savepoint import Savepoint
 from paceline._step import updates
-from paceline._step.coded import CodedExchange
 from paceline._step.gradients import GradientAverager
 from paceline._step.memory import Accumulator
 from paceline._step.setup import Setup
@@ -35,9 +34,9 @@ _SETTLED_AFTER = 8
 
 
 class Step:
-    """Runs a list of iterations, window by window, and then commits or aborts. Only a commit moves the replica.
+    """Runs a list of iterations, and then commits or aborts. Only a commit moves the replica.
 
-    Some iterations cannot commit: a dummy, a cut iteration or a partition before the last one, and the rest of a void step. A step is
+    Some iterations cannot commit: a dummy, a cut iteration before the last one, and the rest of a void step. A step is
     void if one of its exchanges has failed. Calls of optimizers, schedulers and scalers are held in these iterations: they do nothing.
     A `Savepoint` undoes the other changes, such as those of batch norm's statistics.
 
@@ -64,10 +63,6 @@ class Step:
         self.is_sum = setup.loss_reduction == "sum" or window.rule.audit_result == AuditResult.SUM  # Whether the loss adds up its samples.
         self._roll_back: Callable[[], None] = lambda: None
         self._vote = SkipVote(backend, False, False)
-        self._code: CodedExchange | None = None
-        if self._exchange and window.assignment and window.assignment.mode == "coded":
-            savepoint = Savepoint(replica.model)
-            self._code, self._roll_back = CodedExchange(self._exchange, replica.model, savepoint), savepoint.roll_back
 
     @property
     def is_void(self) -> bool:
@@ -120,15 +115,13 @@ class Step:
         window = self.window
         self.has_updated, self._iteration = False, None
         screen = window.assignment.screen if window.assignment and self._has_gradient else None
-        self._gradients.begin(self._code or self._exchange, window.start is Start.VOID, screen, window.assignment)
+        self._gradients.begin(self._exchange, window.start is Start.VOID, screen, window.assignment)
         self._gradients.is_audit_only = window.traits.measures
         self._gradients.on_gradient = window.assignment.on_gradient if window.assignment and self._has_gradient else None
-        if self._exchange and not self._code:
+        if self._exchange:
             lacks_update = self._replica.progress.open_steps > 0
             self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, window.counts and not self._is_pinned)
-        if self._code:
-            self._code.begin_window(window)
-        elif not self._has_gradient:
+        if not self._has_gradient:
             self._roll_back = self._replica.model.set_aside()
         self.keep_changes()
 
@@ -137,7 +130,7 @@ class Step:
 
         A script may peek at its first batch and then initialise its model. The adapter calls this again then, so an abort keeps that work.
         """
-        if not self._is_pinned and not self._code:
+        if not self._is_pinned:
             self._roll_back = Savepoint(self._replica.model).roll_back
 
     def begin_iteration(self, one: Iteration) -> None:
@@ -289,7 +282,7 @@ class Step:
     # ---- the window ends ----
 
     def end_window(self, record: Callable[[Step, bool], None]) -> None:
-        """Completes the window's exchange. After the last window the step commits or aborts. `record` learns whether it is void."""
+        """Completes the window's exchange. Then the step commits or aborts. `record` learns whether it is void."""
         window, gradients = self.window, self._gradients
         if self._vote.can_repeat and self.ends_window and self._vote.skips(gradients.backward_passes):
             gradients.is_pending = True  # The other workers must learn of the skip, also if it concerns only a dummy.
@@ -299,8 +292,8 @@ class Step:
             gradients.average()
         gradients.report_norms()
         self.has_skipped = gradients.vote is not None and self._vote.has_skipped(gradients.backward_passes)
-        is_void = gradients.is_void or (self._code is not None and not self._code.end_window(self.has_updated))
-        self._iteration, self._was_void = None, None if window.is_partial else is_void
+        is_void = gradients.is_void
+        self._iteration, self._was_void = None, is_void
         if not self.may_commit or not self._has_gradient:
             self._roll_back()
         if self.counts:
@@ -312,8 +305,7 @@ class Step:
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
-        is_closed = self.has_updated or self._code is not None  # No gradient outlasts a coded step.
-        is_closed |= self.has_stepped and self._backend.replicates  # A scaler has dropped the gradients.
+        is_closed = self.has_updated or (self.has_stepped and self._backend.replicates)  # A scaler has dropped the gradients.
         progress.count_step(self.window.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
         if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
             text = f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
@@ -344,11 +336,10 @@ class Step:
         assert self._backend.replicates, "the parameter server never aborts a step"
         self._backend.abort_step()
 
-    def pause(self, following: Window) -> None:
-        """Interrupts the step for a dummy window, or at the end of the loop. `begin_window` goes on with `following`."""
-        if following is self.window and (self._code or not self._has_gradient):
+    def pause(self) -> None:
+        """Interrupts the step for a dummy window, or at the end of the loop. `begin_window` resumes it."""
+        if not self._has_gradient:
             self._roll_back()
-        self.window = following
         self._gradients.begin(None)
 
     # ---- for adapters and watchers ----

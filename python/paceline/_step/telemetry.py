@@ -181,12 +181,11 @@ class Recorder:
         if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
             self._open = [metric for metric in self._open if not math.isfinite(metric[1])]
             self._samples = self._committed_samples
-        if not window.is_partial:
-            self._committed_samples = self._samples
+        self._committed_samples = self._samples
         if step.is_aborted:
             self._open = []
             return
-        is_made = not window.is_partial and (step.has_updated or is_void)
+        is_made = step.has_updated or is_void
         if not is_void and not window.assignment.is_replay:
             self._before = self._weight, session.progress.updates if is_made else None
         if is_made:

@@ -17,10 +17,9 @@ from paceline._step.setup import Setup
 class Kind(enum.Enum):
     """The purpose of a window. `_TRAITS` says what each kind does."""
 
-    STEP = enum.auto()  # This worker's part of a step, which may be empty. Under a code, it is the step's last window.
+    STEP = enum.auto()  # This worker's part of a step, which may be empty.
     WHOLE_REPEAT = enum.auto()  # The repeat of a step in which only some workers have skipped their parts.
     EXTRA = enum.auto()  # An additional update, with samples that a lost worker has left.
-    PARTIAL = enum.auto()  # A partition under a code. More windows of the same step follow.
     READING = enum.auto()  # An audit's task, inside a step in which this worker has no part.
     DRY_READING = enum.auto()  # A dry run for an audit's task, outside the steps.
     CALIBRATION = enum.auto()  # A dry run that runs like a real window, and measures only its time.
@@ -45,7 +44,6 @@ _TRAITS = {
     Kind.STEP:            Traits(True,     True,   True,    True,   False,    False),
     Kind.WHOLE_REPEAT:    Traits(True,     True,   True,    True,   False,    False),
     Kind.EXTRA:           Traits(True,     True,   True,    False,  False,    False),
-    Kind.PARTIAL:         Traits(True,     True,   False,   False,  False,    False),
     Kind.READING:         Traits(True,     False,  True,    True,   True,     False),
     Kind.DRY_READING:     Traits(False,    False,  False,   False,  True,     True),
     Kind.CALIBRATION:     Traits(False,    False,  False,   False,  True,     True),
@@ -67,8 +65,6 @@ class Start(enum.Enum):
 class Window:
     """An accumulation window as this worker runs it: its iterations up to one call of the optimizer.
 
-    A step has one window, or under a code one for each partition.
-
     Attributes
     ----------
     step
@@ -88,7 +84,6 @@ class Window:
     iterations: list[Iteration]
     assignment: Assignment | None = None
     start: Start = Start.PINNED
-    partition: int = 0
     rule: PartRule = PartRule()
     audit: Audit = Audit()
     task: AuditTask | None = None
@@ -112,10 +107,6 @@ class Window:
         return self.traits.counts
 
     @property
-    def is_partial(self) -> bool:
-        return self.kind is Kind.PARTIAL
-
-    @property
     def is_dry_run(self) -> bool:
         return self.kind in (Kind.DRY_READING, Kind.CALIBRATION)
 
@@ -128,7 +119,7 @@ class Window:
     def parts(self) -> Sequence[Part]:
         if self.assignment is None or not self.trains:
             return []
-        return [self.assignment.parts[self.partition]] if self.assignment.mode == "coded" else self.assignment.parts
+        return self.assignment.parts
 
     def accumulation(self, setup: Setup) -> int:
         """Returns the number of micro-batches that the script has in this step alone. A dummy or an extra window stands for a full step."""

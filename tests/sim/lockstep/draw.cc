@@ -80,8 +80,8 @@ class SetupDrawer {
   Setup draw_rough() {
     Setup setup = setup_.cluster.seed % 4 == 0 ? draw_with_hosts() : draw();
     core::lockstep::Options& run = setup.run;
-    run.merges = run.code.empty() && setup.cluster.seed % 3 == 0;
-    run.forces_sharing = run.code.empty() && !run.merges;
+    run.merges = setup.cluster.seed % 3 == 0;
+    run.forces_sharing = !run.merges;
     run.merge_steps.reset();
     run.compression.reset();
     if (run.merges) run.compression = one_in(2) ? Compression::Sparse : Compression::Float32;
@@ -182,13 +182,7 @@ class SetupDrawer {
     run.merges = is_sparse || run.merge_steps.has_value();
     if (one_in(2)) run.checkpoints.every_samples = 1 + rng_.below(setup_.program.steps);
     if (!one_in(5)) return;
-    constexpr const char* kCodes[] = {"frc:s=1", "ye_abbe:s=1,d=3", "cyclic_mds:s=2",
-                                      "lowrank(grouped:s=1,d=2),rank=auto"};
-    run.code = kCodes[rng_.below(std::size(kCodes))];
-    run.merges = false;
-    run.merge_steps.reset();
-    run.forces_sharing = is_sparse;  // Some coded runs are forced too.
-    // Under a code the Python package makes exactly one exchange in each step.
+    // Most real scripts make exactly one exchange in each step.
     setup_.program.exchanges = 1;
     setup_.program.skips_every = 0;
     setup_.program.skips_alone = false;
@@ -358,7 +352,6 @@ std::string describe(const Setup& setup) {
              setup.run.merge_steps ? cat(" after ", *setup.run.merge_steps, " steps") : "",
              setup.run.forces_sharing ? ", must share" : "",
              setup.run.must_split ? ", must split" : "",
-             setup.run.code.empty() ? "" : cat(", ", setup.run.code),
              setup.run.transport == core::Transport::Collective ? ", collective" : "",
              setup.capacities.empty() ? "" : ", capacities", ", ",
              setup.cluster.faults.size() + setup.cluster.cuts.size(), " faults",

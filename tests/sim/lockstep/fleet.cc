@@ -97,7 +97,7 @@ Setup draw_fleet(std::uint64_t seed) {
   Setup fleet{.program = draw_fleet_program(rng)};
   TestScenario& cluster = fleet.cluster;
   cluster.seed = fleet.run.seed = seed;
-  if (rng.chance(1, 8)) fleet.run.code = "lowrank";
+  rng.next();  // Without this draw, each known seed would give another fleet.
   const double step = log_uniform(rng, 0.05, 2);
   const double transfer = step * log_uniform(rng, 0.002, rng.chance(1, 4) ? 2 : 0.1);
   const double bytes = std::max(kLeastModelBytes, kLeastBytesPerSecond * transfer);

@@ -269,13 +269,12 @@ bool TestScript::take_assignment() {
     parts += cat(" ", part.begin, "+", part.count);
     if (program_.multiple > 0 && part.count % program_.multiple != 0)
       check(cat("promise 6: the script forbids a part of ", part.count, " positions"));
-    if (assignment.mode == protocol::Mode::Coded || part.count >= program_.least) continue;
+    if (part.count >= program_.least) continue;
     check(cat("promise 6: a part has only ", part.count, " positions"));
   }
   listener_.note(cat(assignment.is_replay ? "replays " : "",
                      assignment.is_extra ? "extra step " : "step ", assignment.step, ":", parts));
-  if (assignment.mode != protocol::Mode::Coded &&
-      count_of(assignment.parts) > capacity_of(setup_, options_.id)) {
+  if (count_of(assignment.parts) > capacity_of(setup_, options_.id)) {
     check(cat("promise 6: a step has ", count_of(assignment.parts), " positions"));
   }
   follow_invitation();
@@ -360,7 +359,7 @@ bool TestScript::end_pass() {
   worker_.rounds().gradient_step()->offer(
       weight, weight > 0 ? std::sqrt(sum_of_squares(worker_.script().model())) : 0);
   if (!sum_->empty()) worker_.rounds().gradient_step()->gathered();
-  return next_pass();
+  return go(&TestScript::await_mean);
 }
 
 void TestScript::follow_invitation() {
@@ -392,7 +391,7 @@ bool TestScript::await_outcome() {
   if (outcome == core::lockstep::Outcome::Wait) return false;
   const auto sum = std::exchange(sum_, nullptr);
   if (outcome == core::lockstep::Outcome::Resend) return go(&TestScript::end_pass);
-  is_void_ = outcome == core::lockstep::Outcome::Void || !rebuild_gradient();
+  is_void_ = outcome == core::lockstep::Outcome::Void;
   if (is_void_) return go(&TestScript::end_exchange);
   const protocol::Commit& commit = worker_.script().commit;
   if (sum && sum->empty()) check("promise 13: an all-reduce is committed before its end");

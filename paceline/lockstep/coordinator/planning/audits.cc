@@ -146,12 +146,10 @@ bool Audits::is_near_end(std::uint64_t step) const {
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
   const protocol::Enroll& script = job_.script;
-  // Skip two cases. An epoch's last batch may be short, and would give a wrong time for a whole
-  // step. A code that keeps slots for late workers would lose these slots in an audit.
+  // An epoch's last batch may be short, and would give a wrong time for a whole step.
   const bool may_be_short =
       script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
-  if (!schedule_.has_unaudited() || may_be_short || plan.slots.size() > plan.shares.size())
-    return false;
+  if (!schedule_.has_unaudited() || may_be_short) return false;
   if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   if (end > 0 && end < step + kSoon) return is_near_end(step);
@@ -310,7 +308,7 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kCannotAudit).doubt);
   if (!trainer && can_compare() && schedule_.is_required())
     run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
-  if (!trainer || plan.mode == protocol::Mode::Coded) return std::nullopt;
+  if (!trainer) return std::nullopt;
   const double seconds = static_cast<double>(plan.shares.size()) * plan.step_seconds;
   const AuditStep whole{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
   if (merges(plan.mode) || !can_compare()) {

@@ -99,7 +99,6 @@ void Scheduler::review_idle_links() {
 
 void Scheduler::follow_rule() {
   situation_.batch = batching_of(job_.script, run_.progress.rule());
-  plan_.code.offered = 0;  // The code may have too many partitions now.
   audits_.restart();
   rounds_.drain();
 }
@@ -111,7 +110,6 @@ void Scheduler::learn(const ClosedRound& closed) {
   }
   accounting_.record(closed);
   speedometer_.update(situation_, all, closed);
-  low_rank_.end_round(closed.gradient_exchanges > 0, all);
   const std::vector<Candidate> workers = trainers();
   if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
     situation_.corrections.observe_collective(situation_, workers, *closed.exchange_seconds);
@@ -371,7 +369,6 @@ std::optional<Suggestion> Scheduler::next_suggestion(std::span<const Candidate> 
   replication_.replay.expect_stragglers(candidates, current);
   std::vector<Candidate> ready(candidates.begin(), candidates.end());
   std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
-  if (auto plan = low_rank_.test_plan(ready)) return Suggestion{*plan, Suggestion::Source::LowRank};
   if (auto suggestion = affordable_suggestion(std::move(ready), current)) return suggestion;
   if (audits_.is_background()) return std::nullopt;
   // The ready workers cannot compute a batch, so the others join without a calibration.
@@ -400,10 +397,7 @@ Needs Scheduler::needs_at_barrier(const Plan& plan, const BestReplica& best,
 Plan Scheduler::adapt(Plan plan, Activity activity) const {
   replication_.joiners.leave_room(plan);
   if (activity == Activity::Audit) {
-    // An audit moves the parts of its workers to other workers. A gradient code fixes who computes
-    // which partition, so the steps of an audit run without the code.
     plan.mode = protocol::Mode::Exact;
-    plan.slots.clear();
   } else if (activity == Activity::FeedJournal) {
     plan.mode = protocol::Mode::Exact;
     plan.steps = 1;
@@ -498,7 +492,7 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
   }
   chosen_at_ = run_.out.now();
   if (plan_.shares.size() > 1 || run_.roster.behind().empty()) run_.progress.set_mode(plan_.mode);
-  run_.metrics.set_plan(plan_, candidates, low_rank_.around(plan_.code.coding.spec));
+  run_.metrics.set_plan(plan_, candidates);
   inform_user(candidates);
   if (!exchanges_gradients(plan_.mode)) blame_links(before);
   const WorkerId main = run_.roster.main();
@@ -537,7 +531,7 @@ bool Scheduler::needs_another_way(std::span<const Candidate> candidates) const {
 
 void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_measured = std::ranges::all_of(candidates, [&](const Candidate& worker) {
-    return worker.time || !situation_.user.code.empty() || !plan_.shares.contains(worker.id);
+    return worker.time || !plan_.shares.contains(worker.id);
   });
   const bool has_new_route =
       plan_.suits_collective() && situation_.backend(plan_) != explained_.backend;

@@ -8,7 +8,6 @@
 #include "paceline/lockstep/coordinator/barrier/decide.h"
 #include "paceline/lockstep/coordinator/planning/accounting.h"
 #include "paceline/lockstep/coordinator/planning/dry_runs.h"
-#include "paceline/lockstep/coordinator/planning/low_rank.h"
 #include "paceline/lockstep/coordinator/planning/merge_advisor.h"
 #include "paceline/lockstep/coordinator/planning/speedometer.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
@@ -41,7 +40,6 @@ class Scheduler {
 
   const Audits& audits() const { return audits_; }
   const DryRuns& dry_runs() const { return dry_runs_; }
-  LowRank& low_rank() { return low_rank_; }
   Speedometer& speedometer() { return speedometer_; }
 
   void take(WorkerId worker, const protocol::Finding& finding);
@@ -49,7 +47,6 @@ class Scheduler {
   void take(WorkerId worker, const protocol::Projection& projection) {
     audits_.take(worker, projection);
     dry_runs_.take(worker, projection);
-    low_rank_.take(projection);
   }
   void take(WorkerId worker, const protocol::Calibrated& pass) { dry_runs_.take(worker, pass); }
   void take(WorkerId worker, const protocol::Costs& costs) {
@@ -120,7 +117,6 @@ class Scheduler {
   DryRuns dry_runs_{run_, job_};
   Accounting accounting_{run_, job_, replication_, audits_};
   MergeAdvisor merge_advisor_{run_, job_};
-  LowRank low_rank_{run_, job_};
   Speedometer speedometer_{run_.progress, run_.metrics};
   Time chosen_at_{};
   struct {

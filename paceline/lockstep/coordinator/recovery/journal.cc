@@ -20,10 +20,9 @@ std::size_t room_for(const Journal::Step& step) {
 
 }  // namespace
 
-void Journal::fit(double vector_bytes) {
-  capacity_ = static_cast<std::size_t>(
-      std::clamp(kJournalBytes / vector_bytes, kLeastJournalVectors, kMostJournalVectors));
-}
+Journal::Journal(double vector_bytes)
+    : capacity_(static_cast<std::size_t>(
+          std::clamp(kJournalBytes / vector_bytes, kLeastJournalVectors, kMostJournalVectors))) {}
 
 void Journal::move_to(ReplicaId replica) {
   if (replica == replicas_.back()) return;

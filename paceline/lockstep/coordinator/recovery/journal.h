@@ -38,8 +38,7 @@ class Journal {
     std::vector<Exchange> exchanges;
   };
 
-  explicit Journal(double vector_bytes) { fit(vector_bytes); }
-  void fit(double vector_bytes);  // Sketches change the size of a vector.
+  explicit Journal(double vector_bytes);
 
   // The run has this replica now. Steps that do not lead to it are dropped.
   void move_to(ReplicaId replica);
@@ -53,7 +52,7 @@ class Journal {
   ReplicaId replay(ReplicaId replica, WorkerId worker, std::uint64_t round, Outbox& out) const;
 
  private:
-  std::size_t capacity_ = 0;
+  std::size_t capacity_;
   std::size_t size_ = 0;                         // exchanges
   std::deque<ReplicaId> replicas_{ReplicaId{}};  // [steps + 1]
   std::deque<Step> steps_;

@@ -61,31 +61,17 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
     round.assign.route.owners = slices->owners;
     round.patience = aggregators_.patience(slices->seconds);
   }
-  if (exchanges_gradients(plan.mode)) round.assign.ranks = job_.situation.ranks;
-  round.layout =
-      Layout(job_.script.tensors, round.assign.ranks).sliced(round.assign.slicing).value();
-}
-
-// choose_code() has made this code before, so it exists.
-const coding::GradientCode& AllReduce::use_code(Round& round) {
-  const protocol::Coding& coding = round.assign.coding = job_.plan.code.coding;
-  if (!code_ || code_->coding() != coding) {
-    PACELINE_CHECK(open_.all.empty(), "the code changes only at a barrier");
-    code_ = ScriptCode::make(coding, job_.script.tensors).value();
-  }
-  return code_->linear();
+  round.layout = layout_.sliced(round.assign.slicing).value();
 }
 
 // ---- what the workers send ----
 
 bool AllReduce::take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload) {
-  if (bucket.index == kCodeWord) count_push(worker, bucket.vote, size_of(payload));
   Round* const round = open_.find(worker, bucket.exchange);
   if (round == nullptr) return true;
   const protocol::Assign& assign = round->assign;
   if (bucket.exchange.index > round->committed) return false;
-  if (bucket.index == kCodeWord) return take_word(worker, *round, offer_of(bucket), payload);
-  if (bucket.index >= round->layout.buckets() || round->exchange.is_coded) return false;
+  if (bucket.index >= round->layout.buckets()) return false;
   // A new attempt repeats the last bucket, and the first copy has served as the offer.
   const bool is_offer =
       bucket.index == 0 && !is_spread(assign.route) && !round->exchange.vectors.contains(worker);
@@ -112,15 +98,9 @@ bool AllReduce::take(WorkerId worker, const protocol::Offer& offer, const Payloa
   if (round == nullptr) return true;
   if (offer.exchange.index > round->committed || offer.steps > round->assign.steps) return false;
   if (offer.is_closing) round->expect_closing();
-  return !round->exchange.is_coded && add_vector(worker, *round, offer, nullptr);
-}
-
-bool AllReduce::add_vector(WorkerId worker, Round& round, const protocol::Offer& offer,
-                           Payload word) {
   const Round::Vector vector{.offer = offer,
-                             .worked = run_.out.now() - round.shares[worker].began,
-                             .word = std::move(word)};
-  return round.exchange.vectors.try_emplace(worker, vector).second;
+                             .worked = run_.out.now() - round->shares[worker].began};
+  return round->exchange.vectors.try_emplace(worker, vector).second;
 }
 
 // The forwarder passes the means on before it says that it has gathered them.
@@ -134,19 +114,6 @@ bool AllReduce::take(WorkerId worker, const protocol::Mean& mean, const Payload&
   }
   round->exchange.means[mean.index] = payload;
   return true;
-}
-
-bool AllReduce::take_word(WorkerId worker, Round& round, const protocol::Offer& offer,
-                          Payload word) {
-  const bool is_plain = !round.exchange.is_coded && !round.exchange.vectors.empty();
-  if (round.assign.coding.spec.empty() || is_plain) return false;
-  if (size_of(word) != code_->word_bytes(round.assign, round.shares.at(worker).slot)) return false;
-  round.exchange.is_coded = true;
-  return add_vector(worker, round, offer, std::move(word));
-}
-
-void AllReduce::count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes) {
-  run_.metrics.count_push(worker, bytes, vote.needs_resend ? 0 : layout_.size() * sizeof(float));
 }
 
 void AllReduce::take(WorkerId worker, const protocol::Gathered& gathered) {
@@ -233,60 +200,35 @@ void AllReduce::reroute(Round& round) {
 
 // ---- from the vectors to the result ----
 
-// Without a code, the guard compares all vectors of an exchange at once. A code must not wait for
-// all workers. So the guard checks each code word as soon as it has something to compare it with.
-std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round, bool has_history) const {
+// The guard compares all vectors of an exchange at once.
+std::vector<GradientGuard::Push> AllReduce::unscreened(const Round& round) const {
   const Round::Exchange& exchange = round.exchange;
   std::vector<GradientGuard::Push> pushes;
   double weight = 0;
   for (const auto& [worker, vector] : exchange.vectors) {
-    has_history = has_history || vector.is_screened;
     if (vector.is_screened || !round.is_working(worker)) continue;
     const protocol::Offer& offer = vector.offer;
     pushes.push_back({worker, offer.weight > 0 ? offer.norm : 0, offer.weight});
     weight += offer.weight;
   }
-  const bool can_compare = exchange.is_coded && (has_history || pushes.size() > 1);
-  if (pushes.size() < round.count(Round::State::Working) && !can_compare) return {};
-  if (exchange.is_coded) weight = static_cast<double>(round.shares.size());
+  if (pushes.size() < round.count(Round::State::Working)) return {};
   for (GradientGuard::Push& push : pushes) push.share = weight > 0 ? push.share / weight : 0;
   return pushes;
 }
 
 void AllReduce::accept(Round& round, std::span<const GradientGuard::Push> screened) {
-  for (const GradientGuard::Push& push : screened) {
-    Round::Vector& vector = round.exchange.vectors[push.worker];
-    vector.is_screened = true;
-    if (!round.is_working(push.worker)) vector.word = nullptr;  // The guard has refused it.
-  }
+  for (const GradientGuard::Push& push : screened)
+    round.exchange.vectors[push.worker].is_screened = true;
 }
 
-bool AllReduce::needs_everybody(const Round& round) const {
+bool AllReduce::is_under_way(const Round& round) const {
   const auto counts = [&](const auto& entry) { return round.is_working(entry.first); };
-  return !round.exchange.is_coded && std::ranges::any_of(round.exchange.vectors, counts);
-}
-
-std::optional<Reduced> AllReduce::decode(Round& round) {
-  const auto& vectors = round.exchange.vectors;
-  std::vector<ScriptCode::Slot> slots;
-  for (const auto& [worker, share] : round.shares) {
-    const bool has_word = vectors.contains(worker) && vectors.at(worker).is_screened;
-    slots.push_back({has_word ? vectors.at(worker).word : nullptr, !round.is_working(worker)});
-  }
-  const std::optional<Reduced> result = code_->decode(round.assign, slots, run_.pool, run_.out);
-  for (std::uint32_t index = 0; result && index < result->decoded.size(); ++index) {
-    const Payload& payload = result->decoded[index];
-    run_.metrics.count_pull(round.count(Round::State::Working) * size_of(payload));
-    round.tell_all(run_.out, protocol::Mean{{round.assign.round, round.committed}, index}, payload);
-    if (round.forwarder) round.exchange.means[index] = payload;
-  }
-  return result;
+  return std::ranges::any_of(round.exchange.vectors, counts);
 }
 
 // A round only loses workers, so their number tells whether the attempt has the right ones.
-std::optional<Reduced> AllReduce::advance(Round& round) {
+std::optional<double> AllReduce::advance(Round& round) {
   Round::Exchange& exchange = round.exchange;
-  if (exchange.is_coded) return decode(round);
   const protocol::Route& route = round.assign.route;
   std::erase_if(exchange.vectors,
                 [&](const auto& entry) { return !round.is_working(entry.first); });
@@ -297,11 +239,11 @@ std::optional<Reduced> AllReduce::advance(Round& round) {
   const bool has_lost_group = route.group != 0 && route.group != groups_.id();
   if (has_lost_group || route.workers != round.count(Round::State::Working)) reroute(round);
   if (exchange.vectors.size() < route.workers) return std::nullopt;
-  Reduced result;
+  double weight = 0;
   bool have_gathered = true;
   for (const auto& [worker, vector] : exchange.vectors) {
     PACELINE_CHECK(vector.is_screened, "the guard has seen each vector of a mean");
-    result.weight += vector.offer.weight;
+    weight += vector.offer.weight;
     have_gathered = have_gathered && vector.has_gathered;
   }
   // `is_unseen` means that the means bypass the coordinator, through aggregators or a collective.
@@ -312,20 +254,19 @@ std::optional<Reduced> AllReduce::advance(Round& round) {
   // The coordinator's own means go before the Commit, on the same links.
   if (is_unseen ? !have_gathered : exchange.averaged < round.layout.buckets()) return std::nullopt;
   if (is_unseen && route.group != 0) groups_.committed();
-  if (result.weight == 0) return result;  // A mere vote has no vector.
+  if (weight == 0) return weight;  // A mere vote has no vector.
   // Only the means show the true size of a sparse message.
   std::uint64_t bytes = 0;
   for (const auto& [index, mean] : exchange.means) {
     const BucketFormat format = round.layout.format(index, round.assign.encoding.compression);
     bytes += size_of(mean) / summands_of(format, mean).size();
   }
-  if (!round.assign.ranks.empty()) bytes = round.layout.size() * sizeof(float);
   if (bytes == 0) bytes = static_cast<std::uint64_t>(job_.situation.bytes(round.assign.encoding));
   for (const auto& [worker, vector] : exchange.vectors) {
-    if (vector.offer.weight > 0) count_push(worker, vector.offer.vote, bytes);
+    if (vector.offer.weight > 0) run_.metrics.count_push(worker, bytes);
   }
   run_.metrics.count_pull(route.workers * bytes);
-  return result;
+  return weight;
 }
 
 }  // namespace paceline::core::lockstep

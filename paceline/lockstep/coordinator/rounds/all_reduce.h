@@ -14,8 +14,8 @@
 namespace paceline::core::lockstep {
 
 // Carries out the exchanges of the open rounds. Only this class knows their route: through the
-// coordinator, spread over aggregators, as code words, or in a collective of the scripts. Rounds
-// decides whether a result counts.
+// coordinator, spread over aggregators, or in a collective of the scripts. Rounds decides whether a
+// result counts.
 //
 // Invariants: (1) a result is that of the last attempt, and each working worker has all its means
 // before a later message; (2) no result has a vector that the guard has not seen.
@@ -31,7 +31,6 @@ class AllReduce {
   double regroup_seconds(const Round& round) const;
   // With `needs_means`, the coordinator must be able to see the means.
   void route(Round& round, std::span<const Candidate> workers, bool needs_means);
-  const coding::GradientCode& use_code(Round& round);  // The vectors travel under the plan's code.
 
   // Returns false if the message does not fit, so its sender is broken.
   bool take(WorkerId worker, const protocol::Bucket& bucket, const Payload& payload);
@@ -49,18 +48,15 @@ class AllReduce {
   void abort(const Round& round);
 
   // Returns the vectors that the guard should compare now. accept() takes them back.
-  std::vector<GradientGuard::Push> unscreened(const Round& round, bool has_history) const;
+  std::vector<GradientGuard::Push> unscreened(const Round& round) const;
   void accept(Round& round, std::span<const GradientGuard::Push> screened);
-  bool needs_everybody(const Round& round) const;  // An exchange without redundancy is under way.
-  std::optional<Reduced> advance(Round& round);    // Null until the exchange is over.
+  bool is_under_way(const Round& round) const;  // A working worker has sent its vector.
+  // Returns the sum of the weights in the mean, or null until the exchange is over.
+  std::optional<double> advance(Round& round);
   void repeat(Round& round, const std::string& why);  // The next attempt trusts no aggregator.
 
  private:
   bool waits_for_group(double own_seconds) const;
-  bool take_word(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
-  bool add_vector(WorkerId worker, Round& round, const protocol::Offer& offer, Payload word);
-  std::optional<Reduced> decode(Round& round);
-  void count_push(WorkerId worker, const protocol::Vote& vote, std::uint64_t bytes);
   void reroute(Round& round);
   void take_slices_from(const std::function<bool(NodeId)>& is_lost);
 
@@ -68,7 +64,6 @@ class AllReduce {
   const Job& job_;
   OpenRounds& open_;
   Layout layout_{job_.script.tensors};
-  std::optional<ScriptCode> code_;  // Changes only while no round is open.
   Averager averager_{run_.out, run_.pool};
   Aggregators aggregators_{run_.out};
   Groups groups_{run_};

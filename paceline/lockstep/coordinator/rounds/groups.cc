@@ -18,7 +18,7 @@ constexpr std::uint64_t kCommitsToForgive = 100;
 }  // namespace
 
 Backends Groups::backends() const {
-  const Transport wanted = run_.options.code.empty() ? run_.options.transport : Transport::Tls;
+  const Transport wanted = run_.options.transport;
   if (wanted == Transport::Tls || run_.out.now() < pauses_until_) return {};
   Backends found{.is_asked_for = wanted == Transport::Collective,
                  .group = group_.id != 0 ? members_ : std::vector<WorkerId>(),

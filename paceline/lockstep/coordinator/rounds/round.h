@@ -16,30 +16,26 @@ namespace paceline::core::lockstep {
 
 // The steps that the workers of a plan make between two reports.
 struct Round {
-  // A slot of a code is vacant if its worker was late before the round.
-  enum class State : std::uint8_t { Working, Finished, Dropped, Late, Vacant };
+  enum class State : std::uint8_t { Working, Finished, Dropped, Late };
   struct Share {
     std::vector<protocol::Part> parts;
     std::uint64_t planned = 0;  // Its share in the plan, if the parts were assigned by cost.
     State state = State::Working;
-    std::uint32_t slot = 0;
     bool has_begun = false;
     Time began{};  // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
     DriftCheck::Evidence evidence = {};
   };
-  // A worker has a complete vector or code word for the open exchange.
+  // A worker has a complete vector for the open exchange.
   struct Vector {
     protocol::Offer offer;
     Duration worked{};
     bool is_screened = false;
-    Payload word = {};  // The guard must see a code word before it is decoded.
     bool has_gathered = false;
   };
   // AllReduce fills it.
   struct Exchange {
     std::map<WorkerId, Vector> vectors;
-    bool is_coded = false;
     std::uint32_t averaged = 0;        // Means that the coordinator has sent in this attempt.
     std::optional<Time> offered = {};  // Time at which the attempt had all vectors.
     std::map<std::uint32_t, Payload> means = {};  // Kept only with a forwarder.

@@ -32,7 +32,7 @@ namespace {
 // The workers average their gradients in each step.
 //
 // Invariant: a step that loses a worker is aborted, unless its workers have pinned it.
-class GradientRules : public RoundRules {
+class GradientRules final : public RoundRules {
  public:
   using RoundRules::RoundRules;
   Traits traits() const override { return {.is_one_step = true}; }
@@ -42,7 +42,6 @@ class GradientRules : public RoundRules {
 
   void prepare(Round& round) override {
     Replication& replication = parts_.replication;
-    replication.journal.fit(static_cast<double>(round.layout.size() * sizeof(float)));
     // A step goes on without a late auditor, which then replays it.
     if (round.audit || replication.replay.needs_means())
       round.forwarder = replication.transfers.nearest();
@@ -63,7 +62,7 @@ class GradientRules : public RoundRules {
                  const protocol::Commit& commit) override {
     Replication& replication = parts_.replication;
     replication.merge_log.clear();
-    const bool has_means = exchange.is_coded || exchange.means.size() == round.layout.buckets();
+    const bool has_means = exchange.means.size() == round.layout.buckets();
     if (!has_means || round.recorded.size() == replication.journal.capacity())
       round.forwarder.reset();
     if (round.forwarder) round.recorded.push_back({exchange.means, commit});
@@ -78,7 +77,6 @@ class GradientRules : public RoundRules {
   void close(Round& round, ClosedRound& closed) override {
     std::map<WorkerId, DriftCheck::Evidence> evidence;
     for (const auto& [worker, positions] : closed.parts) {
-      closed.gradient_exchanges = round.committed;
       if (round.committed > 0) evidence[worker] = round.shares[worker].evidence;
     }
     closed.comparison = parts_.drift.compare(evidence);
@@ -121,7 +119,7 @@ class GradientRules : public RoundRules {
     open_.dropouts.push_back(straggler);
   }
 
- protected:
+ private:
   bool is_needed(const Round& round, WorkerId worker) const {
     return !round.audit || round.audit->shares.contains(worker) || worker == run_.roster.main();
   }
@@ -135,44 +133,13 @@ class GradientRules : public RoundRules {
     return round.count(Round::State::Finished) == 0;
   }
 
-  // Whether the run may treat the main worker as a straggler. It may not in three cases. Between
+  // Whether the run may treat the main worker as a straggler. It may not in two cases. Between
   // two steps, the main script may be validating, and may then end the training. In an epoch's
-  // first step, it tells the others the order of the data. Under a code, the run always waits for
-  // it.
+  // first step, it tells the others the order of the data.
   bool is_main_stalled(const Round& round) const {
     const WorkerId main = run_.roster.main();
-    return round.assign.coding.spec.empty() && round.assign.step > parts_.assigner.epoch_start() &&
+    return round.assign.step > parts_.assigner.epoch_start() &&
            (round.shares.at(main).has_begun || run_.liveness.is_quiet(main, 0));
-  }
-};
-
-// Several workers compute each partition, so a step does not need all of them.
-class CodedRules final : public GradientRules {
- public:
-  using GradientRules::GradientRules;
-
-  void assign_samples(Round& round, std::uint64_t until) override {
-    parts_.assigner.assign_partitions(round, until, parts_.all_reduce.use_code(round));
-  }
-
-  // The code tolerates late workers, so only a dropped worker aborts the step. The one exchange
-  // without the code is a vote, which does not need the late workers either.
-  bool must_abort(Round& round) override {
-    return round.count(Round::State::Dropped) > 0 && can_abort(round);
-  }
-
-  // The next step or barrier would wait for these workers.
-  std::optional<Wait> too_far_behind() const override {
-    const std::deque<Round>& rounds = open_.all;
-    if (rounds.size() < 2 || (rounds.size() < OpenRounds::kMost && rounds.back().trained.empty()))
-      return std::nullopt;
-    Wait wait;
-    for (const auto& [worker, share] : rounds.front().shares) {
-      if (share.state == Round::State::Working) wait.awaited.insert(worker);
-      if (share.state == Round::State::Finished) wait.ready[worker] = 0;
-    }
-    wait.awaited.erase(run_.roster.main());
-    return wait.awaited.empty() ? std::nullopt : std::optional(wait);
   }
 };
 
@@ -236,8 +203,6 @@ std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts) {
   switch (mode) {
     case protocol::Mode::Exact:
       return std::make_unique<GradientRules>(parts);
-    case protocol::Mode::Coded:
-      return std::make_unique<CodedRules>(parts);
     case protocol::Mode::Local:
       return std::make_unique<MergeRules>(parts);
     case protocol::Mode::Alone:

@@ -18,7 +18,6 @@ struct ClosedRound {
   Encoding encoding = {};
   std::optional<double> exchange_seconds = {};   // Wait of the worker that came last.
   std::map<WorkerId, std::uint64_t> parts = {};  // Positions of each worker that has finished.
-  std::uint32_t gradient_exchanges = 0;
   bool is_collective = false;
   bool is_audit = false;
   std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
@@ -61,12 +60,9 @@ class RoundRules {
   // ---- assigning
   virtual bool has_room() const;   // Another round may follow the open ones now.
   virtual void prepare(Round&) {}  // The round has its workers and its route.
-  virtual void assign_samples(Round& round, std::uint64_t until) {
-    parts_.assigner.split_batches(round, until);
-  }
 
   // ---- an exchange
-  // Called while an exchange needs all its workers.
+  // Called while an exchange is under way.
   virtual bool must_abort(Round&) { return false; }
   virtual void committed(Round&, const Round::Exchange&, const protocol::Commit&) {}
 
@@ -78,8 +74,6 @@ class RoundRules {
   // ---- stragglers
   // Returns who waits for whom in the round's exchange, if the run could go on without the latter.
   virtual std::optional<Wait> wait_in(const Round&) const { return std::nullopt; }
-  // Returns the workers that are so far behind that the run need not wait for a deadline.
-  virtual std::optional<Wait> too_far_behind() const { return std::nullopt; }
   virtual void mark_late(WorkerId straggler);  // Nobody waits for it.
 
  protected:

@@ -28,8 +28,7 @@ void count_work(const Round& round, WorkerId main, std::uint64_t units, ClosedRo
       const auto count = static_cast<double>(part.range.count);
       has_main[part.step] |= worker == main;
       if (worker != main) closed.others.positions += count * part.cost;
-      if (round.assign.mode != protocol::Mode::Coded)
-        closed.extra_cost += count * (part.cost - 1) / static_cast<double>(units);
+      closed.extra_cost += count * (part.cost - 1) / static_cast<double>(units);
     }
   }
   for (const auto& [step, is_there] : has_main) closed.others.steps += is_there ? 0 : 1;
@@ -65,7 +64,6 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (run_.roster.all().size() > 1) round.assign.limit = run_.guard.limit();
   round.assign.overflow.is_allowed = !run_.guard.suspect() && run_.guard.has_seen_overflow();
-  for (const WorkerId worker : plan.slots) round.shares[worker].state = Round::State::Vacant;
   for (const auto& [worker, share] : plan.shares) {
     round.shares[worker] = {.began = run_.out.now()};
     round.assign.overflow.has_scaler |= run_.roster.at(worker).script.scales_loss;
@@ -73,7 +71,7 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
   parts_.all_reduce.route(round, workers, parts_.replication.replay.needs_means());
   if (traits_.has_unsent_steps) run_.findings.note_merge();
   rules_->prepare(round);
-  rules_->assign_samples(round, until);
+  parts_.assigner.split_batches(round, until);
   send(round);
   open_.all.push_back(std::move(round));
 }
@@ -85,11 +83,8 @@ void Rounds::send(Round& round) {
       part.cost = static_cast<float>(parts_.job.costs.mean(part.range));
     }
   }
-  std::uint32_t slot = 0;
   for (auto& [worker, share] : round.shares) {
     protocol::Assign own = round.assign;
-    own.slot = share.slot = slot++;
-    if (share.state == Round::State::Vacant) continue;
     own.forwards_means = is_spread(own.route) && worker == round.forwarder;
     own.parts = share.parts;
     if (round.audit) own.audit = round.audit->orders[worker];
@@ -216,11 +211,10 @@ std::vector<ClosedRound> Rounds::advance() {
 
 void Rounds::advance_exchange(Round& round) {
   screen(round);
-  if (parts_.all_reduce.needs_everybody(round) && rules_->must_abort(round)) return abort(round);
-  const std::optional<Reduced> result = parts_.all_reduce.advance(round);
-  if (!result) return;
-  if (result->is_failed) return abort(round);
-  if (!round.measures_mean || admits_merge(round)) commit(round, result->weight);
+  if (parts_.all_reduce.is_under_way(round) && rules_->must_abort(round)) return abort(round);
+  const std::optional<double> weight = parts_.all_reduce.advance(round);
+  if (!weight) return;
+  if (!round.measures_mean || admits_merge(round)) commit(round, *weight);
 }
 
 // Asks the MergeGuard before the Commit, while no worker has changed its base yet. A refused merge
@@ -239,7 +233,7 @@ bool Rounds::admits_merge(Round& round) {
 void Rounds::screen(Round& round) {
   using enum GradientGuard::Measure;
   const GradientGuard::Measure measure = traits_.has_unsent_steps ? Change : Gradient;
-  const auto pushes = parts_.all_reduce.unscreened(round, run_.guard.has_history(measure));
+  const auto pushes = parts_.all_reduce.unscreened(round);
   if (pushes.empty()) return;
   if (round.shares.size() == 1) {
     // A lone worker refuses a gradient above its limit by itself, so the guard must not learn that
@@ -269,8 +263,10 @@ void Rounds::commit(Round& round, double weight) {
       static_cast<std::uint64_t>((now - exchange.offered.value_or(now)).count());
   for (auto& [worker, share] : round.shares) {
     share.began = now;
-    if (share.state == Round::State::Finished) drop_skipper(worker, round);
-    if (share.state == Round::State::Finished || exchange.is_coded) continue;
+    if (share.state == Round::State::Finished) {
+      drop_skipper(worker, round);
+      continue;
+    }
     const auto vector = exchange.vectors.find(worker);
     std::uint64_t steps = vector == exchange.vectors.end() ? 0 : 1;
     if (steps > 0 && traits_.has_unsent_steps) steps = vector->second.offer.steps;
@@ -284,8 +280,7 @@ void Rounds::commit(Round& round, double weight) {
   std::vector<Ballot> ballots;
   for (const auto& [worker, vector] : exchange.vectors) {
     if (vector.offer.is_closing) ++message.closing;
-    if (vector.is_screened && round.is_working(worker))
-      ballots.push_back({vector.offer.vote, vector.offer.weight});
+    ballots.push_back({vector.offer.vote, vector.offer.weight});
   }
   message.tally = tally(ballots);
   run_.metrics.count_commit(round.count(Round::State::Working));

@@ -27,7 +27,7 @@ void SampleAssigner::begin_at(const protocol::Position& position, std::uint64_t 
 
 // The backlog can usually wait until the epoch ends. But the guard cannot resolve an outlier until
 // its samples are trained again, so the backlog comes first while there is a suspect.
-void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backlog_first) {
+void SampleAssigner::take_steps(Round& round, std::uint64_t until) {
   PACELINE_CHECK(!job_.plan.shares.empty(), "a round has a worker");
   protocol::Assign& assign = round.assign;
   assign.step = step_;
@@ -36,8 +36,7 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until, bool is_backl
     assign.steps = 0;
     return;
   }
-  assign.is_extra =
-      step_ >= until || ((is_backlog_first || run_.guard.suspect()) && !backlog_.empty());
+  assign.is_extra = step_ >= until || (run_.guard.suspect() && !backlog_.empty());
   if (assign.is_extra) return round.audit.reset();
   assign.steps = std::min({job_.plan.steps, until - step_, protocol::kMaxRoundSteps});
   step_ += assign.steps;
@@ -92,28 +91,6 @@ bool SampleAssigner::assign_by_cost(Round& round) {
     for (const protocol::Range range : *own++) share.parts.push_back({round.assign.step, range});
   }
   return true;
-}
-
-// The partitions are equal. If the backlog is small, the last partitions stay empty.
-void SampleAssigner::assign_partitions(Round& round, std::uint64_t until,
-                                       const coding::GradientCode& code) {
-  take_steps(round, until, true);
-  const std::uint64_t step = round.assign.step;
-  protocol::Range all{step * units_, round.assign.is_extra ? 0 : units_};
-  if (round.assign.is_extra && !backlog_.empty()) {
-    all = backlog_front();
-    remove(backlog_, all);
-  }
-  const auto filled =
-      std::clamp<std::uint64_t>(all.count / batch_.least, 1, code.shape().partitions);
-  const auto boundary = [&](std::uint64_t p) {
-    return p >= filled ? all.count : p * (all.count / batch_.multiple) / filled * batch_.multiple;
-  };
-  std::uint32_t slot = 0;
-  for (auto& [worker, share] : round.shares) {
-    for (const std::uint32_t p : code.partitions_of(slot++))
-      share.parts.push_back({step, {all.begin + boundary(p), boundary(p + 1) - boundary(p)}});
-  }
 }
 
 // An extra step must make progress. If the backlog's first range fits no share and cannot be cut,

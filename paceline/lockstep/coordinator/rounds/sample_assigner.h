@@ -20,13 +20,12 @@ class SampleAssigner {
   std::uint64_t epoch_start() const { return epoch_start_; }
   void begin_at(const protocol::Position& position, std::uint64_t epoch);
 
-  // These fill the round with steps before `until`. If there are none, it gets an extra step for
-  // the backlog. Under a code, such steps come first.
+  // Fills the round with steps before `until`. If there are none, it gets an extra step for
+  // the backlog.
   void split_batches(Round& round, std::uint64_t until);
-  void assign_partitions(Round& round, std::uint64_t until, const coding::GradientCode& code);
 
  private:
-  void take_steps(Round& round, std::uint64_t until, bool is_backlog_first = false);
+  void take_steps(Round& round, std::uint64_t until);
   bool assign_by_cost(Round& round);  // Returns false if the step needs the plan's shares.
   void assign_backlog(Round& round);
   protocol::Range backlog_front() const;

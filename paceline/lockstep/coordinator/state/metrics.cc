@@ -82,8 +82,7 @@ void Metrics::set_phase(Phase phase, std::string failure) {
   stats_.failure = std::move(failure);
 }
 
-void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code) {
-  stats_.lockstep->code = std::move(code);
+void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates) {
   for (const Candidate& worker : candidates) {
     const bool is_in = plan.shares.contains(worker.id);
     set_state(worker.id, is_in ? State::Computing : State::SitsOut);
@@ -120,9 +119,8 @@ void Metrics::write_line() {
   out_.emit(Record{Record::File::Metrics, line.dump()});
 }
 
-void Metrics::count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes) {
+void Metrics::count_push(WorkerId worker, std::uint64_t bytes) {
   stats_.bytes.pushed += bytes;
-  stats_.bytes.plain += plain_bytes;
   of(worker).pushed_bytes += bytes;
 }
 

@@ -31,12 +31,10 @@ class Metrics {
   void set_times(const RunTimes& times, std::optional<double> speedup);
   void set_mode(protocol::Mode mode) { stats_.lockstep->mode = mode; }
   void set_phase(Phase phase, std::string failure = {});
-  void set_plan(const Plan& plan, std::span<const Candidate> candidates, std::string code);
+  void set_plan(const Plan& plan, std::span<const Candidate> candidates);
   void set_reason(std::string reason) { stats_.lockstep->reason = std::move(reason); }
-  void set_advice(std::string advice) { stats_.lockstep->advice = std::move(advice); }
   void advise_policy(bool helps) { stats_.lockstep->advises_policy = helps; }
   void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
-  void set_layers(std::vector<LayerStats> layers) { stats_.model.layers = std::move(layers); }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
   void count_checkpoint(const Saved& saved, bool is_final);
   void set_newest_checkpoint(std::uint64_t step) { stats_.checkpoints.newest = step; }
@@ -59,7 +57,7 @@ class Metrics {
   void drop_unchecked(const auto& is_over) { std::erase_if(stats_.lockstep->unchecked, is_over); }
 
   // ---- exchanges
-  void count_push(WorkerId worker, std::uint64_t bytes, std::uint64_t plain_bytes);
+  void count_push(WorkerId worker, std::uint64_t bytes);
   void count_pull(std::uint64_t bytes) { stats_.bytes.pulled += bytes; }
   void count_commit(std::uint32_t workers) { stats_.pushes.applied += workers; }
   void count_collective() { ++stats_.lockstep->collective_exchanges; }

@@ -2,8 +2,6 @@
 
 #include <algorithm>
 
-#include "paceline/algo/coding/low_rank_options.h"
-
 namespace paceline::core::lockstep {
 namespace {
 
@@ -31,10 +29,7 @@ UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
           .forces_sharing = options.forces_sharing,
           .must_split = script.must_split || options.must_split,
           .is_exact = options.is_exact,
-          .compression = options.compression,
-          .code = coding::without_sketches(options.code),
-          .seed = options.seed,
-          .has_sketches = coding::is_low_rank(options.code)};
+          .compression = options.compression};
 }
 
 Job::Job(const protocol::Enroll& first, const RunState& run)

@@ -33,7 +33,6 @@ struct Options {
   bool takes_over = true;  // Otherwise the run waits for late workers.
   bool is_exact = false;
   std::optional<Compression> compression = {};
-  std::string code = {};
   Transport transport = Transport::Auto;
   Timeouts timeouts = {};
   QuorumOptions quorum = {};

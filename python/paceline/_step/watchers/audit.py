@@ -51,7 +51,6 @@ class _Reading:
         self._earlier: torch.Tensor | None = None  # Projection of the gradients before the open entry's first backward pass.
         self._closed = 0  # Entries that are final.
         self.is_updating = False
-        self._dense: dict[torch.nn.Linear, bool] = {}  # Whether the layer has had one row for each sample.
         self._note_types(weight.dtype for module in model.modules for weight in module.parameters())
 
     def before_backward(self, roots: Sequence[Any]) -> None:
@@ -76,8 +75,6 @@ class _Reading:
 
     def on_forward(self, layer: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
         self.is_updating = False  # The optimizer calls its closure.
-        if isinstance(layer, torch.nn.Linear):
-            self._dense[layer] = layer not in self._dense and [getattr(value, "ndim", 0) for value in inputs] == [2]
         devices = {weight.device.type for weight in layer.parameters(recurse=False) if not weight.is_meta}
         self._note_types(map(torch.get_autocast_dtype, filter(torch.is_autocast_enabled, devices)))
 
@@ -90,8 +87,6 @@ class _Reading:
 
     def _record(self, factor: float) -> None:
         model, weight = self._model, self._gradients.weight
-        dense = [one for layer, has_rows in self._dense.items() if has_rows for one in layer.parameters() if one.requires_grad]
-        self.result.has_low_rank |= 2 * sum(map(torch.numel, dense)) > model.size and self._precision <= rounding.TF32
         self.result.roundoff, self.result.tolerance = self._precision
         if self._closed < _MAX_ENTRIES and math.isfinite(weight):
             with _compat.without_operator_modes():  # They would make the projection as slow as the iteration.

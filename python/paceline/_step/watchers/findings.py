@@ -12,7 +12,7 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from paceline import _compat
-from paceline._base import device_errors
+from paceline._base import advice, device_errors
 from paceline._base.backend import Backend, Effect, Part, report_unchecked
 from paceline._base.process import logger
 from paceline._data.division import Iteration
@@ -115,7 +115,11 @@ class CopyWatch(Watcher):
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
     if step.window.trains and not (step.has_stepped or step.has_updated) and setup.settings.policy and setup.checked_batch:
-        backend.report(Effect.DIFFERENCE, "skipped_part", "a worker has skipped its part, and under --sync the other parts still count")
+        backend.report(
+            Effect.DIFFERENCE,
+            "skipped_part",
+            f"a worker has skipped its part, and under {advice.SERVER_OPTION} the other parts still count",
+        )
 
 
 def warn_if_never_updated(setup: Setup, replica: Replica) -> None:

@@ -10,8 +10,8 @@ import torch
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Backend, Effect
-from paceline._data.division import Iteration, SeededBatch
-from paceline._data.generators import Generators, global_states
+from paceline._data.division import Iteration
+from paceline._data.generators import global_states
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Replica
@@ -47,24 +47,13 @@ class NoiseWatch(Watcher):
         self._scales = self._fetch_scales()
         if isinstance(setup.order, Stream) and setup.order.has_lost_samples:
             self._report(Effect.DIFFERENCE, "lost_samples", "the run has not trained some samples of the stream")
-        if window.assignment and window.assignment.sketches and any(type(own) is not torch.optim.SGD for own in self._replica.optimizers):
-            text = "a rebuilt gradient has rounding errors in its tiny entries too, and an optimizer such as Adam scales them up"
-            self._report(Effect.DIFFERENCE, "rounding", text)
 
     def begin_read(self, step: Step, one: Iteration) -> None:
-        self.end_iteration(step)
-        if isinstance(one.indices, SeededBatch):  # The reader does the same, and that is no draw.
-            Generators().seed(one.indices.seed)
-        self._mark(step.window, one)
+        self._mark(step.window)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._updates = 0
-        if one.seed is None or step.window.is_partial:  # The exchange of a code's last partition restores the generators.
-            self._mark(step.window, one)
-
-    def end_iteration(self, step: Step) -> None:
-        if step.window.iterations[0].seed is not None:  # A code seeds the generators before each read and each iteration.
-            self._compare()
+        self._mark(step.window)
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         """The script may switch its model to evaluation after this, and its validation draws a seed."""
@@ -120,11 +109,11 @@ class NoiseWatch(Watcher):
     def _is_whole(self, window: Window) -> bool:
         return len(window.iterations) == window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
 
-    def _mark(self, window: Window, one: Iteration) -> None:
+    def _mark(self, window: Window) -> None:
         if self._states or not self._watches_draws:
             return
         is_next = window.assignment is not None and window.assignment.step == self._windows
-        self._is_lone &= is_next and self._is_whole(window) and one.seed is None
+        self._is_lone &= is_next and self._is_whole(window)
         merges = window.assignment is not None and window.assignment.mode == "local"  # The result differs anyway.
         if window.trains and not merges:
             self._states = global_states(self._devices)
@@ -144,7 +133,7 @@ class NoiseWatch(Watcher):
     def _has_drawn_between_iterations(self) -> bool:
         """A script may draw new data for each epoch. Loaders move PyTorch's generator too, and only the order tells their seeds apart."""
         order, settings = self._setup.order, self._setup.settings
-        if not order or not settings.rank or settings.code:
+        if not order or not settings.rank:
             return False
         return order.has_other_draws or self._states[1:] != self._first_states[1:]
 

@@ -89,7 +89,7 @@ class LossReport(Watcher):
             return
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
-        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "exact", "coded")
+        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "exact")
         epoch.whole_steps += is_whole
         epoch.steps = window.index + 1
         epoch.is_known &= self._loss.is_known

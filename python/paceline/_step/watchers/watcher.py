@@ -36,7 +36,7 @@ class Watcher:
         """The open iteration is over, if there is one."""
 
     def pause_window(self, step: Step) -> None:
-        """The step pauses for a dummy window, for its next partition or at the end of the loop."""
+        """The step pauses for a dummy window or at the end of the loop."""
 
     def end_window(self, step: Step) -> None:
         """The script has completed the window. The step has not committed or aborted yet."""
