@@ -117,7 +117,7 @@ void ElasticBSP::limit_first_phase(Time now) {
 
 void ElasticBSP::make_plan(Decision& decision, Time now) {
   const Duration longest = longest_interval();
-  std::vector<RunProgress> rows;
+  std::vector<Progression> rows;
   rows.reserve(workers_.size());
   for (const auto& [id, worker] : workers_) {
     const Duration interval = worker.interval;

@@ -86,7 +86,7 @@ Result<std::vector<double>> parse_row(std::string_view line) {
 
 }  // namespace
 
-Superstep<Time> zipline(std::span<const RunProgress> rows) { return solve(rows); }
+Superstep<Time> zipline(std::span<const Progression> rows) { return solve(rows); }
 Superstep<double> zipline(std::span<const std::vector<double>> rows) { return solve(rows); }
 
 Status check_ends(std::span<const std::vector<double>> rows) {

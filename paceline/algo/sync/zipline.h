@@ -30,7 +30,7 @@
 namespace paceline::sync {
 
 // Describes the `count` step ends of one worker: first, first + interval, ...
-struct RunProgress {
+struct Progression {
   Time first{};
   Duration interval{};  // >= 1 ns
   std::uint32_t count = 0;
@@ -50,7 +50,7 @@ struct Superstep {
 };
 
 // Needs at least one row. No row may be empty, and each row's last end must fit in Time.
-Superstep<Time> zipline(std::span<const RunProgress> rows);
+Superstep<Time> zipline(std::span<const Progression> rows);
 // `rows` must pass check_ends().
 Superstep<double> zipline(std::span<const std::vector<double>> rows);
 

@@ -95,9 +95,9 @@ TEST(ZiplineTest, AgreesWithEveryCombination) {
 TEST(ZiplineTest, LazyRowsAgreeWithTheSameRowsInMemory) {
   Rng rng(2);
   for (int i = 0; i < 10'000; ++i) {
-    std::vector<RunProgress> lazy(1 + rng.below(5));
+    std::vector<Progression> lazy(1 + rng.below(5));
     std::vector<std::vector<Time>> stored;
-    for (RunProgress& row : lazy) {
+    for (Progression& row : lazy) {
       row = {Time{rng.between(0, 20)}, Duration{rng.between(1, 9)},
              static_cast<std::uint32_t>(rng.between(1, 6))};
       auto& ends = stored.emplace_back();
