@@ -56,7 +56,8 @@ class Row(NamedTuple):
 # The default rows are an unequal fleet that can gain, equal hosts, a second host that cannot help, and a batch that must stay whole.
 # In the larger fleets all hosts are slow, so that two cores can carry them.
 DEFAULT_ROWS = {
-    "sft-four": Row("sft", 50, (3, 3, 3, 9)),
+    # A user of DDP would leave the slow host out, but DDP cannot divide eight micro-batches among three hosts.
+    "sft-four": Row("sft", 50, (3, 3, 3, 9), ways=("alone", "paceline")),
     "sft-equal": Row("sft", 60, (1, 1)),
     "gpt-slower": Row("gpt", 6, (1, 3)),  # The second host cannot help with exact steps: the exchange takes longer than its part saves.
     "contrastive-slower": Row("contrastive", 200, (1, 2), ways=("alone", "paceline")),  # DDP would divide the batch, and change the loss.

@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 import code_claims
-import front_page
 import live
 import plan
 import tables
@@ -117,4 +116,3 @@ def publish(trials: Trials, folder: Path) -> None:
     for heading, blocks in sections(trials).items():
         live.publish("docs/explanation/reproduction.md", heading, "\n\n".join(map(markdown, blocks)) + "\n")
     live.publish("README.md", "findings", findings(trials))
-    front_page.publish()
