@@ -393,7 +393,7 @@ def test_a_host_gets_its_settings_and_its_failure_ends_the_wait_for_it(project, 
         """import os, sys
 if "volume" in os.getcwd():
     seen = sys.argv[-1], os.environ["SECRET"], os.environ["CUDA_VISIBLE_DEVICES"], os.path.exists("lab.toml")
-    raise OSError(f"We couldn't connect to 'https://huggingface.co' {seen}")
+    raise OSError(f"We couldn't connect to 'https://hub.example' {seen}")
 """
         + SCRIPT
     )

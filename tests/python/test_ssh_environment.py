@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import functools
-import http.server
 import importlib.metadata
 import os
 import pathlib
@@ -10,7 +9,6 @@ import shutil
 import site
 import subprocess
 import sys
-import threading
 import zipfile
 
 import pytest
@@ -42,7 +40,7 @@ def jit(kernel):
         kernel(*arguments)
     return {(1,): launch}
 """
-# This uv has a folder in place of each index of pytorch.org.
+# This uv has a folder in place of each of PyTorch's indexes.
 UV = """#!/bin/bash
 while (($#)); do
   if [ "$1" = --torch-backend ]; then words+=(--find-links ~/"$2"); shift; else words+=("$1"); fi
@@ -217,64 +215,42 @@ def test_a_compiled_package_gets_its_build_of_pytorch_or_is_named(tmp_path, host
     ]
 
 
-@pytest.fixture
-def index(monkeypatch):
-    """Returns the address of a private index that has `ours`. Without the password it denies all its pages."""
-
-    class Index(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            codes = {"/simple/": 200, "/simple/ours/": 200, "/simple/plain/": 302}
-            self.send_response(codes.get(self.path, 404) if self.headers["Authorization"] == "Basic bWU6aHVudGVyMg==" else 404)
-            self.send_header("Location", f"https://pypi.org{self.path}")
-            self.end_headers()
-
-        def log_message(self, *_):
-            pass
-
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
-    with http.server.HTTPServer(("127.0.0.1", 0), Index) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
-        yield f"http://me:hunter2@127.0.0.1:{server.server_port}/simple"
-        server.shutdown()
+INDEX = "https://me:hunter2@example.com/simple"
 
 
-def test_a_host_does_not_look_up_a_package_from_a_private_index(tmp_path, host, pip, index, monkeypatch, capfd):
-    for name in ("ours", "plain"):
-        wheel(tmp_path, name, "1")
-        wheel(host.home / "wheels", name, "1")  # A stranger has published the same name and version.
-    write(pip("ours", "plain") / "ours.py", "def main(): print('genuine')")
-    monkeypatch.setenv("PIP_EXTRA_INDEX_URL", index)
-    assert host.run('"$@" ours-version; "$@" plain-version', *host.install()[:-1]).split() == ["genuine", "1"]
-    assert host.run("cat .cache/paceline/envs/python-*/pins") == "index plain==1"
+def test_a_host_does_not_look_up_a_package_from_a_private_index(tmp_path, host, pip, monkeypatch, capfd):
+    wheel(tmp_path, "ours", "1")
+    wheel(host.home / "wheels", "ours", "1")  # A stranger has published the same name and version.
+    write(pip("ours") / "ours.py", "def main(): print('genuine')")
+    monkeypatch.setenv("PIP_EXTRA_INDEX_URL", INDEX)
+    assert host.run('"$@" ours-version', *host.install()[:-1]).split() == ["genuine"]
+    assert "ours" not in host.run("cat .cache/paceline/envs/python-*/pins")
     assert "hunter2" not in capfd.readouterr().err + host.run("grep -rhI hunter2 . || true")
 
 
 @pytest.mark.parametrize(
-    "file, text, pins",
+    "file, text, has_index",
     [
-        ("pip.conf", "[install]\nextra_index_url =\n  https://pypi.org/simple\n  INDEX", ["other", "plain"]),
-        ("pip.conf", "[global]\nfind-links = ../private", ["other", "plain"]),
-        ("uv.toml", '[[index]]\nurl = "INDEX"', ["other", "plain"]),
-        ("pyproject.toml", '[tool.uv.pip]\nextra-index-url = ["INDEX"]', ["other", "plain"]),
-        ("pyproject.toml", '[[tool.poetry.source]]\nurl = "INDEX"', ["other", "plain"]),
-        ("requirements.txt", "--extra-index-url=INDEX\nours", ["other", "plain"]),
-        ("requirements.txt", "-i https://download.pytorch.org/whl/cpu", ["other", "ours", "plain"]),
-        ("requirements.txt", "-i WITHOUT_PASSWORD", []),
-        ("requirements.txt", "-f ../deleted", []),
+        ("pip.conf", "[install]\nextra_index_url =\n  INDEX", True),
+        ("pip.conf", "[global]\nfind-links = ../private", True),
+        ("uv.toml", '[[index]]\nurl = "INDEX"', True),
+        ("pyproject.toml", '[tool.uv.pip]\nextra-index-url = ["INDEX"]', True),
+        ("pyproject.toml", '[[tool.poetry.source]]\nurl = "INDEX"', True),
+        ("requirements.txt", "--extra-index-url=INDEX\nours", True),
+        ("requirements.txt", "-i INDEX", True),
+        ("requirements.txt", "# -i INDEX\nours", False),
+        ("pip.conf", "[global]\ntimeout = 60", False),
     ],
 )
-def test_only_packages_that_no_private_index_may_have_travel_by_name(tmp_path, pip, index, monkeypatch, file, text, pins):
-    for name in ("other", "ours", "plain"):
-        wheel(tmp_path, name, "1")
-    pip("other", "ours", "plain")
-    wheel(tmp_path / "private", "ours", "1")
-    wheel(tmp_path / "private", "not_plain", "1")
-    write(tmp_path / "work" / file, text.replace("INDEX", index).replace("WITHOUT_PASSWORD", index.replace("me:hunter2@", "")))
+def test_hosts_install_by_name_only_if_the_settings_name_no_index(tmp_path, pip, monkeypatch, file, text, has_index):
+    wheel(tmp_path, "ours", "1")
+    pip("ours")
+    write(tmp_path / "work" / file, text.replace("INDEX", INDEX))
     monkeypatch.setattr("paceline._launch.ssh.indexes._pip_files", lambda: ["pip.conf"])  # The real ones may name an index.
     monkeypatch.setenv("UV_CONFIG_FILE", "uv.toml")
     own = packages.Packages()
-    assert sorted(own.pins) == [f"index {name}==1" for name in pins]
-    assert ("ours.py" in own.private) == ("ours" not in pins)
+    assert own.pins == ([] if has_index else ["index ours==1"])
+    assert ("ours.py" in own.private) == has_index
 
 
 def test_gpus_of_other_users_are_left_out(host):

@@ -17,7 +17,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlparse
 
 from paceline._base.environment import program
-from paceline._launch.ssh import indexes
+from paceline._launch.ssh import indexes, terminal
 from paceline._launch.ssh.files import Files as Folder
 from paceline.errors import InvalidArgument
 
@@ -36,7 +36,7 @@ class Packages:
     def __init__(self) -> None:
         self.pins: list[str] = []  # Lines of "KIND NAME==VERSION". KIND is torch, index or system.
         self.files: Files = {}
-        self.private: Files = {}  # Packages from private indexes. They may be large, and need not travel again after each edit.
+        self.private: Files = {}  # Packages that may be private. They may be large, and need not travel again after each edit.
         self.paths: list[Path] = []  # Folders inside the working folder that hold editable packages.
         found: dict[str, importlib.metadata.Distribution] = {}
         for package in importlib.metadata.distributions():
@@ -49,9 +49,11 @@ class Packages:
         self._from_index: list[str] = []
         for name, package in found.items():
             self._add(name, package)
-        private = indexes.private_packages(self._from_index)
+        settings = indexes.configured()
+        if settings and self._from_index:
+            terminal.say(f"your packages are sent as files, because they may be private ones from the index in {terminal.some(settings)}")
         for name in self._from_index:
-            if name in private:
+            if settings:
                 self.private |= _installed_files(found[name])
             else:
                 self.pins.append(f"index {name}=={found[name].version}")

@@ -71,7 +71,7 @@ else
     set -- "$@" --torch-backend "$backend"
   else
     add "$@" || fail "$no_torch"
-    echo "got no PyTorch from pytorch.org, and has the build of its usual index"
+    echo "got no PyTorch from PyTorch's own index, and has the build of its usual index"
   fi
   checks_gpu=yes
 fi
