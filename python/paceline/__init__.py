@@ -15,11 +15,14 @@
 """
 
 import importlib
+import importlib.util
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from paceline import codes, lightning, ray, sim, sync
-    from paceline._adapters.trainer import TrainerCallback
+    from paceline import codes, sim, sync
+    from paceline import lightning as lightning
+    from paceline import ray as ray
+    from paceline._adapters.trainer import TrainerCallback as TrainerCallback
     from paceline._step.session import Session
     from paceline.notebook import notebook_launcher
     from paceline.script import (
@@ -53,6 +56,9 @@ from paceline.errors import (
     Unavailable,
 )
 
+__version__ = "0.1.0"
+
+# `lightning`, `ray` and `TrainerCallback` are public too. They are left out, so that `import *` and `help()` need none of their frameworks.
 __all__ = [
     "Cancelled",
     "ContractError",
@@ -64,20 +70,17 @@ __all__ = [
     "Optimizer",
     "Refused",
     "Session",
-    "TrainerCallback",
     "Unavailable",
     "batch_size",
     "codes",
     "epoch_loss",
     "epochs",
     "is_main",
-    "lightning",
     "log",
     "metrics",
     "notebook_launcher",
     "prepare",
     "rank",
-    "ray",
     "register_average",
     "save",
     "should_step",
@@ -103,11 +106,17 @@ if environment.settings:
     importlib.import_module("paceline._step.session").share_files(environment.settings)
 
 
+def __dir__() -> list[str]:
+    """`help()` loads each of these names, and most names need PyTorch."""
+    lazy_names = __all__ if importlib.util.find_spec("torch") else ["codes", "sim", "sync"]
+    return sorted({*globals(), *lazy_names})
+
+
 def __getattr__(name: str) -> Any:
     """Loads a name when it is used, because most names need another package, such as PyTorch."""
     if name in ("codes", "lightning", "ray", "sim", "sync"):
         return importlib.import_module(f"paceline.{name}")
-    if name in __all__:
+    if name in __all__ or name == "TrainerCallback":
         environment.claim_worker()
         module = {"Session": "_step.session", "TrainerCallback": "_adapters.trainer", "notebook_launcher": "notebook"}.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))

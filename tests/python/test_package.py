@@ -8,7 +8,7 @@ import sys
 
 import paceline
 import pytest
-from conftest import BUILD
+from conftest import BUILD, ROOT
 from paceline import codes, errors, script, sim, sync
 
 
@@ -25,6 +25,23 @@ def test_importing_loads_neither_torch_nor_numpy():
     loaded = python("import sys, paceline.sync, paceline.sim; print(' '.join(sys.modules))").split()
     assert "paceline._paceline" in loaded
     assert not {"torch", "numpy"} & set(loaded)
+
+
+def test_the_version_is_that_of_the_project():
+    assert f"project(Paceline VERSION {paceline.__version__} " in (ROOT / "CMakeLists.txt").read_text()
+
+
+def test_listing_and_importing_all_names_needs_no_framework():
+    code = """
+import inspect, sys, paceline
+sys.modules.update(dict.fromkeys(["ray", "lightning", "transformers", "torch"]))
+assert "sim" in dict(inspect.getmembers(paceline))
+del sys.modules["torch"]
+assert "prepare" in dir(paceline)
+from paceline import *
+print(prepare.__name__)
+"""
+    assert python(code) == "prepare\n"
 
 
 def test_adapters_write_no_field_of_the_session():
@@ -51,8 +68,7 @@ def test_examples_in_docstrings(module):
     assert done.attempted > 0 and done.failed == 0
 
 
-# The names of the package itself import Lightning, Ray and Transformers.
-@pytest.mark.parametrize("module", [pytest.param(paceline, marks=pytest.mark.full), codes, errors, sync, sim])
+@pytest.mark.parametrize("module", [paceline, codes, errors, sync, sim])
 def test_what_is_public_is_there_and_documented(module):
     for name in module.__all__:
         thing = getattr(module, name)
