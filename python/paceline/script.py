@@ -539,6 +539,11 @@ def steps() -> int:
         return _script.steps_alone
     if (session := current()).has_joined:
         session.counters.on_steps()
+    step = session.step
+    if session.settings.code and step and step.window.assignment and not step.has_updated:
+        # The worker's first partition has counted the step already. A loss may depend on this number, so all partitions need the same one.
+        assignment = step.window.assignment
+        return session.progress.updates - (assignment.step - assignment.parts[0].step)
     return session.progress.updates
 
 
