@@ -25,30 +25,33 @@ bool takes_many(const Option& option) {
   return std::holds_alternative<std::vector<std::string>*>(option.target);
 }
 
+constexpr std::string_view kBareFlag = "true";  // CLI11's text for a flag without a value.
+
 // Each overload returns what is wrong with the text, or nothing.
 std::string take(const std::string& text, bool& flag) {
   flag = true;
-  return text.empty() ? "" : "it takes no value";
+  return text == kBareFlag ? "" : "it takes no value";
 }
 std::string take(const std::string& text, std::string& value) {
   value = text;
-  return text.empty() ? "it is empty" : "";
+  return text.empty() || text.starts_with("--") ? "a value is missing" : "";
 }
 std::string take(const std::string& text, launch::OptionalValue& value) {
-  value = {true, text};
+  value = {true, text == kBareFlag ? "" : text};
   return "";
 }
 template <std::unsigned_integral T>
 std::string take(const std::string& text, T& value) {
   const auto number = parse_uint(text);
   constexpr T kMax = std::numeric_limits<T>::max();
-  if (!number || *number > kMax) return cat(text, " is no whole number from 0 to ", kMax);
+  if (!number || *number > kMax)
+    return cat("expected an integer from 0 to ", kMax, ", got '", text, "'");
   value = static_cast<T>(*number);
   return "";
 }
 std::string take(const std::string& text, double& value) {
   const auto number = parse_double(text);
-  if (!number) return cat(text, " is no number");
+  if (!number) return cat("expected a number, got '", text, "'");
   value = *number;
   return "";
 }
@@ -60,55 +63,51 @@ std::string take(const std::string& text, std::vector<std::string>& values) {
   return take(text, values.emplace_back());
 }
 
-// ---- help: a line that works comes first ----
-
-std::string first_sentence(const std::string& doc) {
-  return doc.substr(0, doc.find_first_of(".\n"));
-}
+// ---- help ----
 
 std::string padded(std::string text, std::size_t width) {
   text.resize(width, ' ');
   return text;
 }
 
-// A newcomer reads about the first groups. The others only name their commands.
+// A newcomer reads about the commands that train. The other groups only name their commands.
 std::string help_of_all(const std::vector<Command>& commands) {
-  const auto described = [&](std::string_view title, Group group) {
-    std::string out = cat("\n", title, ":\n");
-    for (const Command& command : commands) {
-      if (command.group != group) continue;
-      out += cat("  ", padded(command.name, 12), first_sentence(command.doc), "\n");
-    }
-    return out;
-  };
+  std::string train;
+  for (const Command& command : commands) {
+    const std::string sentence = command.doc.substr(0, command.doc.find('.'));
+    if (command.group == Group::Train) train += cat("  ", padded(command.name, 9), sentence, "\n");
+  }
   const auto named = [&](const char* title, Group group) {
     std::vector<std::string> names;
     for (const Command& command : commands) {
       if (command.group == group) names.push_back(command.name);
     }
-    return cat(padded(cat(title, ":"), 17), join(names), "\n");
+    return cat(padded(cat(title, ":"), 19), join(names), "\n");
   };
   return cat(
-      "  paceline run --open train.py                # on the first machine\n"
-      "  paceline join ADDRESS:PORT/TOKEN train.py   # on the others, as `run` prints\n\n"
-      "Paceline trains one PyTorch model on several machines, fast and slow ones.\n",
-      described("Train", Group::Train), described("Watch and control", Group::Watch), "\n",
-      named("Set up", Group::Setup), named("Past runs", Group::Past),
-      named("Built-in models", Group::BuiltIn), named("Laboratory", Group::Laboratory),
+      "Examples:\n"
+      "  paceline train run.toml --sync dssp      # a C++ model\n"
+      "  paceline run -np 2 --on gpubox train.py  # a PyTorch script\n\n"
+      "Paceline does distributed data-parallel training on heterogeneous machines,\n"
+      "with elastic synchronisation (--sync) and gradient codes (--code).\n\n"
+      "Train:\n",
+      train, "\n", named("Watch and control", Group::Watch), named("Set up", Group::Setup),
+      named("Past runs", Group::Past), named("C++ models", Group::BuiltIn),
+      named("Laboratory", Group::Laboratory),
       "\n`paceline COMMAND --help` has an example. `paceline --version` has the version.\n");
 }
 
 std::string help_of(const Command& command) {
-  std::string usage = cat("Usage: paceline ", command.name);
+  std::string usage = cat("Usage: paceline ", command.name, " [OPTIONS]");
   std::size_t width = 0;
   for (const Option& option : command.options) {
     width = std::max(width, option.name.size());
     if (!names_of(option).empty()) continue;
-    usage += cat(option.is_required ? " " : " [", option.name, option.is_required ? "" : "]",
-                 takes_many(option) ? " ..." : "");
+    const char* const more = option.takes_rest ? " [ARGS...]" : takes_many(option) ? "..." : "";
+    usage += option.is_required ? cat(" ", option.name, more) : cat(" [", option.name, more, "]");
   }
-  std::string out = cat("  ", command.example, "\n\n", launch::wrapped(command.doc, 0), "\n", usage,
-                        " [OPTIONS]\n");
+  std::string out = cat("Example:\n  ", command.example, "\n\n", launch::wrapped(command.doc, 0),
+                        "\n", usage, "\n");
   if (command.options.front().heading.empty()) out += "\n";
   for (const Option& option : command.options) {
     if (option.doc.empty()) continue;
@@ -136,32 +135,6 @@ Error unknown_command(const std::vector<Command>& commands, const std::string& w
           .where = "command line"};
 }
 
-// CLI11 forgets whether a value followed "=", and lets "--dir=" take the next word. So such a value
-// gets this prefix, which no argument can contain.
-constexpr char kAttached = '\0';
-
-// CLI11 gets only long names, because it would read -np as "-n p".
-std::string spelled_for_cli11(const Command& command, const std::string& word) {
-  const Option* const option = is_option_name(word) ? option_for(command, word, {}) : nullptr;
-  if (option == nullptr) return word;
-  const std::string name = names_of(*option).back();
-  const std::size_t equals = word.find('=');
-  return equals == word.npos ? name : name + '=' + kAttached + word.substr(equals + 1);
-}
-
-// Returns null for a positional list, which takes the words that CLI11 leaves over. CLI11 itself
-// would split a script's argument "[1,2]" into two.
-const CLI::Option* declare(CLI::App& app, const Option& option) {
-  const std::vector<std::string> names = names_of(option);
-  if (!names.empty()) {
-    return (needs_value(option) ? app.add_option(names.back()) : app.add_flag(names.back()))
-        ->take_all();
-  }
-  if (!takes_many(option)) return app.add_option(cat("positional", app.get_options().size()));
-  app.prefix_command(option.takes_rest);
-  return nullptr;
-}
-
 Status misuse(const Command& command, std::string what, std::string where) {
   return fail(Code::InvalidArgument, std::move(what),
               cat("see: paceline ", command.name, " --help"), std::move(where));
@@ -169,74 +142,77 @@ Status misuse(const Command& command, std::string what, std::string where) {
 
 Status unexpected_word(const Command& command, const std::string& word) {
   if (!is_option_name(word)) return misuse(command, "nothing more is expected here", word);
-  std::vector<std::string> known;
-  for (const Option& option : command.options) {
-    if (option.doc.empty()) continue;
-    for (std::string& name : names_of(option)) known.push_back(std::move(name));
-  }
   const std::string name = word.substr(0, word.find('='));
-  const std::string meant = nearest(name, known);
+  const std::string meant = nearest(name, visible_names(command));
   if (meant.empty()) return misuse(command, "there is no such option", name);
   return fail(Code::InvalidArgument, "there is no such option", cat("did you mean ", meant, "?"),
               name);
 }
 
-// An error names the option as the user has typed it.
-std::string typed_name(const Option& option, std::span<const std::string> words) {
-  for (const std::string& word : words) {
-    std::string name = word.substr(0, word.find('='));
-    if (std::ranges::count(names_of(option), name) != 0) return name;
-  }
-  return option.name;
+void declare(CLI::App& app, const Option& option) {
+  const std::vector<std::string> names = names_of(option);
+  const std::string name = names.empty() ? std::string(split(option.name, ':')[0]) : names.back();
+  CLI::Option* const added = needs_value(option) ? app.add_option(name) : app.add_flag(name);
+  added->take_all()->required(option.is_required);
+  added->allow_extra_args(names.empty() && takes_many(option));
+  added->check([&option](const std::string& text) {
+    return std::visit([&](auto* target) { return take(text, *target); }, option.target);
+  });
 }
 
-Status store_value(const Command& command, const Option& option, const std::string& name,
-                   std::string value) {
-  if (names_of(option).empty() && is_option_name(value)) return unexpected_word(command, value);
-  if (value.starts_with("--")) return misuse(command, "a value is missing", name);
-  if (value.starts_with(kAttached)) {
-    value.erase(0, 1);
-  } else if (!needs_value(option)) {
-    value.clear();
-  }
-  const std::string problem =
-      std::visit([&](auto* target) { return take(value, *target); }, option.target);
-  return problem.empty() ? Status{} : misuse(command, problem, name);
+// CLI11 gets only long names, because it would read -np as "-n p". It would also let "--dir=" take
+// the next word, so that gets the value "--", which take() refuses.
+std::string spelled_for_cli11(const Command& command, const std::string& word) {
+  const Option* const option = is_option_name(word) ? option_for(command, word, {}) : nullptr;
+  if (option == nullptr) return word == "-h" ? "--help" : word;
+  const std::string value = word.substr(std::min(word.find('='), word.size()));
+  return cat(names_of(*option).back(), value == "=" && needs_value(*option) ? "=--" : value);
 }
 
-// Gives every option its value.
-Status read_options(const Command& command, std::span<const std::string> words) {
+// `rest` has the words that CLI11 has left over. CLI11 would split an argument "[1,2]" into two.
+Status take_rest(const Command& command, std::span<const std::string> rest) {
+  const bool has_dashes = !rest.empty() && rest.front() == "--";
+  const Option* taker = nullptr;
+  for (const Option& option : command.options) {
+    if (option.takes_rest && (has_dashes || !option.name.starts_with("-- "))) taker = &option;
+  }
+  if (has_dashes) rest = rest.subspan(1);
+  if (rest.empty() && taker && (taker->is_required || has_dashes))
+    return misuse(command, cat(split(taker->name, ' ').back(), " is required"), command.name);
+  if (rest.empty()) return {};
+  if (!taker || is_option_name(rest.front())) return unexpected_word(command, rest.front());
+  std::get<std::vector<std::string>*>(taker->target)->assign(rest.begin(), rest.end());
+  return {};
+}
+
+// Gives every option its value. Returns false if the user asks for help instead.
+Result<bool> read_options(const Command& command, std::span<const std::string> words) {
   CLI::App app;
-  app.allow_extras()->set_help_flag();
-  std::vector<const CLI::Option*> parsed;
-  for (const Option& option : command.options) parsed.push_back(declare(app, option));
-  std::vector<std::string> reversed;
-  for (const std::string& word : words) reversed.push_back(spelled_for_cli11(command, word));
-  std::ranges::reverse(reversed);
+  app.allow_extras()->set_help_flag("--help");
+  for (const Option& option : command.options) {
+    if (option.takes_rest) app.prefix_command();
+    if (!option.takes_rest) declare(app, option);
+  }
+  std::vector<std::string> own(words.begin(), std::ranges::find(words, "--"));
+  for (std::string& word : own) word = spelled_for_cli11(command, word);
+  Status read;
   try {
-    app.parse(reversed);
+    app.parse(std::vector(own.rbegin(), own.rend()));
+  } catch (const CLI::CallForHelp&) {
+    return false;
   } catch (const CLI::ArgumentMismatch&) {
-    return misuse(command, "a value is missing", words.back());
+    read = misuse(command, "a value is missing", own.back());
+  } catch (const CLI::ValidationError& error) {
+    const std::string text = error.what();  // "NAME: PROBLEM"
+    read = misuse(command, text.substr(text.find(": ") + 2), text.substr(0, text.find(": ")));
+  } catch (const CLI::ParseError& error) {
+    read = misuse(command, error.what(), command.name);
   }
   const std::vector<std::string> left = app.remaining();
-  const bool has_list = std::ranges::count(parsed, nullptr) != 0;
-  if (!left.empty() && is_option_name(left.front())) return unexpected_word(command, left.front());
-  const Option* missing = nullptr;
-  for (std::size_t i = 0; i < parsed.size(); ++i) {
-    const Option& option = command.options[i];
-    const std::vector<std::string>& values = parsed[i] ? parsed[i]->results() : left;
-    if (!missing && option.is_required && values.empty()) missing = &option;
-    if (option.takes_rest) {
-      const auto rest = words.last(left.size());  // The script gets the original spelling.
-      std::get<std::vector<std::string>*>(option.target)->assign(rest.begin(), rest.end());
-      continue;
-    }
-    for (const std::string& value : values) {
-      if (auto ok = store_value(command, option, typed_name(option, words), value); !ok) return ok;
-    }
-  }
-  if (!left.empty() && !has_list) return unexpected_word(command, left.front());
-  return missing ? misuse(command, cat(missing->name, " is required"), command.name) : Status{};
+  if (!left.empty() && (is_option_name(left.front()) || !app.get_prefix_command()))
+    read = unexpected_word(command, left.front());
+  if (read) read = take_rest(command, words.subspan(own.size() - left.size()));
+  return read.map([] { return true; });
 }
 
 // `words` are those after kCompleteCommand.
@@ -252,8 +228,7 @@ int complete(std::span<const std::string> words, const std::vector<Command>& com
 int run(const std::vector<std::string>& words, bool json, const std::vector<Command>& commands) {
   if (auto ok = launch::check_environment(os::environment()); !ok)
     return launch::report_error(ok.error(), json);
-  const auto is_help = [](const std::string& word) { return word == "--help" || word == "-h"; };
-  if (words.empty() || is_help(words.front())) {
+  if (words.empty() || words.front() == "--help" || words.front() == "-h") {
     launch::print(help_of_all(commands));
     return words.empty() ? 2 : 0;
   }
@@ -266,14 +241,11 @@ int run(const std::vector<std::string>& words, bool json, const std::vector<Comm
   if (command == nullptr)
     return launch::report_error(unknown_command(commands, words.front()), json);
   if (command->options.empty()) return command->run();  // Another program parses the arguments.
-  // The arguments after a script's name belong to the script.
-  const bool has_script = std::ranges::any_of(command->options, &Option::takes_rest);
-  if (has_script ? words.size() > 1 && is_help(words[1]) : std::ranges::any_of(words, is_help)) {
-    launch::print(help_of(*command));
-    return 0;
-  }
-  const Status read = read_options(*command, std::span(words).subspan(1));
-  return read ? command->run() : launch::report_error(read.error(), json);
+  const Result<bool> runs = read_options(*command, std::span(words).subspan(1));
+  if (!runs) return launch::report_error(runs.error(), json);
+  if (*runs) return command->run();
+  launch::print(help_of(*command));
+  return 0;
 }
 
 // A command fails if its output could not be written.
@@ -291,12 +263,22 @@ int flushed(int exit_code) {
 std::vector<std::string> names_of(const Option& option) {
   std::vector<std::string> names;
   for (const std::string_view word : split(option.name, ' ')) {
-    if (word.starts_with('-')) names.emplace_back(word.substr(0, word.find_first_of(",[")));
+    if (is_option_name(word)) names.emplace_back(word.substr(0, word.find_first_of(",[")));
   }
   return names;
 }
 
-bool is_option_name(const std::string& word) { return word.starts_with('-') && word != "-"; }
+std::vector<std::string> visible_names(const Command& command) {
+  std::vector<std::string> names{"--help"};
+  for (const Option& option : command.options) {
+    if (!option.doc.empty()) std::ranges::move(names_of(option), std::back_inserter(names));
+  }
+  return names;
+}
+
+bool is_option_name(std::string_view word) {
+  return word.starts_with('-') && word != "-" && word != "--";
+}
 
 bool needs_value(const Option& option) {
   return !std::holds_alternative<bool*>(option.target) &&

@@ -4,6 +4,7 @@
 #include <functional>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <variant>
 #include <vector>
 
@@ -22,7 +23,8 @@ using Target =
 
 struct Option {
   // The name in the help: "--sync POLICY", "-n, --workers N", "--json". A name without a dash, such
-  // as "CONFIG", is a positional argument.
+  // as "CONFIG", is a positional argument. "-- PROGRAM" is a positional argument that must follow
+  // "--".
   std::string name;
   std::string doc = {};  // Empty for an internal option, which users do not see.
   Target target;
@@ -55,7 +57,8 @@ struct Command {
 
 // "-n, --workers N" has the names -n and --workers. A positional argument has none.
 std::vector<std::string> names_of(const Option& option);
-bool is_option_name(const std::string& word);
+std::vector<std::string> visible_names(const Command& command);
+bool is_option_name(std::string_view word);
 // Returns true if the word after the option's name is its value.
 bool needs_value(const Option& option);
 // Returns the option that `word` names, or else the first positional argument that is still free.

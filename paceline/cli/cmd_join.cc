@@ -39,6 +39,7 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
                                   *script, session);
   if (!hosting) return hosting;
   hosting->page = *page;
+  hosting->verbose = args.verbose;
   hosting->invitation = launch::script_words(args);
   return hosting;
 }
@@ -46,6 +47,7 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
 }  // namespace
 
 int cmd_join(const launch::JoinArgs& args) {
+  launch::warn_of_late_options(args.script);
   return launch::host_run(std::bind_front(plan_joining, args));
 }
 

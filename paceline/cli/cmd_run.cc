@@ -225,6 +225,7 @@ Result<launch::Hosting> plan_script(launch::RunArgs args, const launch::Session&
                                        : plan_by_rank(args, *scheduler, session);
   if (!hosting) return hosting;
   hosting->page = page.value_or("");
+  hosting->verbose = args.verbose;
   hosting->policy_words = args.policy_words.value;
   hosting->compared_machines = election.machines;
   hosting->shares_output =

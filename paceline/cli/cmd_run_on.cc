@@ -52,7 +52,16 @@ int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words) {
          "leave them out, or write --on HOST"},
         false);
   }
-  if (!args.policy_words.is_given) args.policy_words.value = launch::policy_words(args, words);
+  if (const std::string& file = args.script.front(); file.ends_with(".toml") && !args.is_module) {
+    return launch::report_error(
+        {Code::InvalidArgument, "expected a script, got a TOML configuration",
+         cat("type: paceline train ", launch::quoted(file)), file},
+        false);
+  }
+  if (!args.policy_words.is_given) {  // The user has typed this command, and no launcher.
+    launch::warn_of_late_options(args.script);
+    args.policy_words.value = launch::policy_words(args, words);
+  }
   if (args.on.empty()) return cmd_run(args);
   if (args.on == "ray") {
     const report::Json request{{"workers", report::or_null(args.workers)},

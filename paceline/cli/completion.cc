@@ -96,7 +96,8 @@ Offer values_of(const Option& option, const std::string& runs_dir) {
       if (!runs.empty()) all.emplace_back("latest");
     }
     if (kind == "RUN" || kind == "DIR" || kind == "FOLDER") offer.otherwise = "folders";
-    if (kind == "FILE" || kind == "SCRIPT" || kind.starts_with("CONFIG")) offer.otherwise = "files";
+    if (kind == "FILE" || kind == "PATH" || kind == "SCRIPT" || kind.starts_with("CONFIG"))
+      offer.otherwise = "files";
   }
   return offer;
 }
@@ -128,7 +129,8 @@ std::string complete_options(const Command& command, std::span<const std::string
   for (const std::string& word : words.first(words.size() - 1)) {
     const Option* const option = awaiting ? awaiting : option_for(command, word, given);
     if (option == nullptr) continue;
-    if (option->takes_rest) return answer_with({.otherwise = "files"}, "");
+    if (option->takes_rest || (word == "--" && !awaiting))
+      return answer_with({.otherwise = "files"}, "");
     given.push_back(option);
     if (option->name.starts_with("--dir ")) runs_dir = word.substr(word.find('=') + 1);
     const bool is_name = !awaiting && is_option_name(word) && word.find('=') == word.npos;
@@ -137,16 +139,12 @@ std::string complete_options(const Command& command, std::span<const std::string
   const std::string& typed = words.back();
   if (awaiting) return complete_value(*awaiting, typed, 0, runs_dir);
   const Option* const option = option_for(command, typed, given);
-  if (option && !typed.starts_with('-')) return complete_value(*option, typed, 0, runs_dir);
+  const bool is_positional = option && !option->name.starts_with("-- ") && !typed.starts_with('-');
+  if (is_positional) return complete_value(*option, typed, 0, runs_dir);
   if (const std::size_t equals = typed.find('='); option && equals != typed.npos) {
     return complete_value(*option, typed, equals + 1, runs_dir);
   }
-  Offer offer{{"--help"}};
-  for (const Option& each : command.options) {
-    if (each.doc.empty()) continue;
-    for (std::string& name : names_of(each)) offer.candidates.push_back(std::move(name));
-  }
-  return answer_with(offer, typed);
+  return answer_with({visible_names(command)}, typed);
 }
 
 int cmd_completion(const std::string& shell) {

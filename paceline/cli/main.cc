@@ -33,12 +33,29 @@ Option page_option(std::optional<std::string>& page) {
           &page};
 }
 
+Option data_option(launch::ConfigArgs& args) {
+  return {"--data PATH", "The data's file or folder on this machine; sets data.path", &args.data};
+}
+
+Option verbose_option(bool& verbose) {
+  return {"-v, --verbose", "Also prints the settings, and the start, log and end of each process",
+          &verbose};
+}
+
+void add_group(std::vector<Option>& options, const char* heading, std::vector<Option> group) {
+  group.front().heading = heading;
+  options.insert(options.end(), group.begin(), group.end());
+}
+
 std::vector<Option> config_options(launch::ConfigArgs& args) {
-  return {{"CONFIG", "The run's configuration, a TOML file", &args.config},
-          set_option(args.set),
-          {"--sync POLICY", "The same as --set sync.policy=POLICY", &args.sync},
-          {"--code CODE", "Sets code.scheme, and bsp as the policy", &args.code},
-          json_option(args.json)};
+  return {
+      {"CONFIG", "The run's configuration, a TOML file", &args.config},
+      data_option(args),
+      {"--sync POLICY", "A policy from `paceline list policies`, such as dssp (elastic_bsp:15)",
+       &args.sync},
+      {"--code CODE", "A gradient code from `paceline list codes`; implies --sync bsp", &args.code},
+      set_option(args.set),
+      json_option(args.json)};
 }
 
 Option advertise_option(std::string& address) {
@@ -92,7 +109,7 @@ ScriptOptions script_options(launch::ScriptArgs& args) {
                             .target = &args.accept_difference,
                             .choices = topics},
       .step_floor = {"--step-floor-ms T,...",
-                     "Imitates slow machines: a whole batch takes at least T ms",
+                     "Emulates slow machines: a whole batch takes at least T ms",
                      &args.step_floor_ms}};
 }
 
@@ -110,40 +127,42 @@ std::vector<Option> ssh_options(launch::SshArgs& args) {
 std::vector<Option> run_options(launch::RunArgs& args) {
   const ScriptOptions shared = script_options(args);
   std::vector<Option> options;
-  const auto add_group = [&](const char* heading, std::vector<Option> group) {
-    group.front().heading = heading;
-    options.insert(options.end(), group.begin(), group.end());
-  };
-  add_group("Everyday options",
-            {shared.script,
-             shared.workers,
-             {"--on HOST,...",
-              "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on "
-              "a Ray cluster",
-              &args.on},
-             {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run",
-              &args.resume},
-             {"--exact", "Accepts no small errors for speed", &args.exact},
-             {"--merge", "Merges compressed changes: suits slow links, but changes the result",
-              &args.merge}});
-  add_group("Other machines", open_options(args));
-  options.push_back(shared.accept_difference);
-  add_group("Hosts of --on", ssh_options(args.ssh));
-  add_group("How the script starts", {shared.is_module, shared.no_python, shared.no_attach});
-  add_group("Further settings",
-            {page_option(args.page),
-             {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &args.job},
-             {"--exchange auto|collective|tls",
-              "Exact gradients take NCCL or Gloo, or encrypted links (auto)", &args.exchange},
-             set_option(args.set)});
   add_group(
-      "Experiments",
-      {{"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
+      options, "Main options",
+      {shared.script,
+       shared.workers,
+       {"--on HOST,...",
+        "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on "
+        "a Ray cluster",
+        &args.on},
+       {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
         &args.sync},
-       {"--code CODE", "Uses a gradient code from `paceline list codes`", &args.code},
+       {"--code CODE", "Uses the parameter server with bsp, and a code from `paceline list codes`",
+        &args.code},
+       {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run",
+        &args.resume}});
+  add_group(options, "Other machines", open_options(args));
+  options.push_back(shared.accept_difference);
+  add_group(options, "Hosts of --on", ssh_options(args.ssh));
+  add_group(options, "How the script starts",
+            {shared.is_module, shared.no_python, shared.no_attach});
+  add_group(
+      options, "Lockstep, the engine without --sync and --code",
+      {{"--exact", "Turns off approximations, such as dividing a loss that couples samples",
+        &args.exact},
+       {"--merge", "Uses local SGD with compression: suits slow links, but changes the result",
+        &args.merge},
+       {"--exchange auto|collective|tls",
+        "Sends gradients over NCCL or Gloo, or over encrypted links (auto)", &args.exchange}});
+  add_group(
+      options, "Further settings",
+      {page_option(args.page),
+       {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &args.job},
        {"--split-batches auto|on|off",
         "The workers divide each batch; off: each batch stays whole (auto)", &args.split_batches},
-       shared.step_floor});
+       shared.step_floor,
+       set_option(args.set),
+       verbose_option(args.verbose)});
   options.push_back({.name = "--policy-words[=TEXT]", .target = &args.policy_words});
   return options;
 }
@@ -156,6 +175,7 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
   std::vector<Option> options{
       shared.script,
       shared.workers,
+      data_option(args),
       {"--listen [ADDRESS:]PORT", "Where other machines reach this one (the run's port number)",
        &args.listen},
       {"--no-listen", "Opens no port; this machine then only computes", &args.no_listen},
@@ -166,7 +186,8 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
       shared.no_attach,
       page_option(args.page),
       set_option(args.set),
-      shared.step_floor};
+      shared.step_floor,
+      verbose_option(args.verbose)};
   if (launch::variable(launch::kJoinVariable).empty() || first_word == "-" ||
       net::parse_join_token(first_word)) {
     options.insert(
@@ -234,15 +255,18 @@ int main(int argc, char** argv) {
                            &train.resume});
   train_options.push_back({"--report FILE", "Writes an HTML report", &train.report});
   train_options.push_back(page_option(train.page));
+  train_options.push_back(verbose_option(train.verbose));
   std::vector<Option> check_options = config_options(check);
   check_options.push_back({"--keys", "Lists all keys of a configuration instead", &check.keys});
 
   std::vector<Command> commands{
       {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
-       "Trains a C++ model on the parameter server.", train_options,
-       [&] { return cmd_train(train); }, Group::BuiltIn},
+       "Trains a built-in model or your own C++ model. It uses the parameter server, and needs no "
+       "PyTorch.",
+       train_options, [&] { return cmd_train(train); }, Group::Train},
       {"run", "paceline run --open train.py",
-       "Starts a PyTorch script on this machine. All its workers train one model. A plain loop "
+       "Trains the model of your PyTorch script. Put Paceline's options before the script. A plain "
+       "loop "
        "needs one line of Paceline; see docs/how-to/pytorch.md.",
        run_options(run),
        [&] {

@@ -16,8 +16,9 @@ struct OptionalValue {
 };
 
 struct ConfigArgs {
-  std::string config;            // CONFIG.toml
-  std::vector<std::string> set;  // "a.b=value"
+  std::string config;               // CONFIG.toml
+  std::vector<std::string> set;     // "a.b=value"
+  std::optional<std::string> data;  // Value of data.path.
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;
   std::optional<std::string> exchange;
@@ -26,6 +27,7 @@ struct ConfigArgs {
   std::optional<std::string> code;
   std::string resume;  // Name of a run.
   bool json = false;
+  bool verbose = false;
 };
 // Options that let other machines into a new run.
 struct OpenArgs {

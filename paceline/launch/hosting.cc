@@ -83,6 +83,15 @@ void set_environment_of_children(const store::RunSpec& config) {
   set_package_path();
 }
 
+void say_changed_settings(const store::RunSpec& config) {
+  const auto defaults =
+      store::config_keys(config.is_script() ? store::script_defaults() : store::RunSpec{});
+  auto usual = defaults.begin();
+  for (const store::KeyDoc& key : store::config_keys(config)) {
+    if (key.value != usual++->value) notify(cat(key.key, " = ", key.value));
+  }
+}
+
 void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
   const store::RunSpec& config = hosting.config;
   const std::string workers =
@@ -151,6 +160,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   monitor.open_folder(folder, store::to_toml(hosting.config),
                       is_first ? Machine::First : Machine::Other);
   say_beginning(hosting, folder);
+  if (hosting.verbose) say_changed_settings(hosting.config);
   const std::string address = is_first ? "" : hosting.admission->address;
   double unjudged_rate = is_first ? 0 : hosting.admission->link.bytes_per_second;
   bool led = is_first;
@@ -188,6 +198,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .supervisor = session.supervisor,
        .began = session.began,
        .on_notice = notify,
+       .on_detail = hosting.verbose ? notify : nullptr,
        .on_frame = on_frame,
        .on_history = [&](const report::Json& history) { monitor.restore(history); },
        .on_pause = [&](Duration time) { monitor.expect_silence(time); },

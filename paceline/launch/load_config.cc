@@ -96,6 +96,7 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
     if (!setting) return fail(setting.error());
     overrides.push_back(std::move(*setting));
   }
+  if (args.data) overrides.push_back({"data.path", *args.data, "--data"});
   if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
   if (args.split_batches)
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
@@ -195,6 +196,7 @@ void drop_programs_and_paths(store::RunSpec& spec) {
 }
 
 bool names_key(const ConfigArgs& args, std::string_view key) {
+  if (key == "data.path" && args.data) return true;
   return std::ranges::any_of(args.set, [&](const std::string& setting) {
     const auto override = store::parse_override(setting);
     return override && override->key == key;

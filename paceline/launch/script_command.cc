@@ -2,10 +2,14 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <set>
 #include <utility>
 
+#include "paceline/algo/coding/registry.h"
+#include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/launch/console/terminal.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/python.h"
 #include "paceline/os/file.h"
@@ -88,6 +92,24 @@ Status find_command(const std::string& name, Script& script) {
   return {};
 }
 
+// A script may have its own --sync or --code, so their values decide.
+bool is_our_option(const std::string& name, const std::string& value) {
+  const std::string kind = value.substr(0, value.find_first_of(":(,"));
+  const auto is_named = [&](const auto& entry) { return entry.name == kind; };
+  if (name == "--sync") return std::ranges::any_of(sync::policies(), is_named);
+  if (name == "--code")
+    return std::ranges::any_of(coding::codes(), is_named) || is_named(coding::low_rank_code());
+  const std::set<std::string> ours{"-np",
+                                   "--on",
+                                   "--open",
+                                   "--min-machines",
+                                   "--accept-difference",
+                                   "--remote-python",
+                                   "--remote-wheel",
+                                   "--no-attach"};
+  return ours.contains(name);
+}
+
 }  // namespace
 
 Result<Script> find_script(const ScriptArgs& args) {
@@ -147,6 +169,20 @@ Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
                     "--accept-difference"});
   }
   return apply_options(std::move(spec), args, std::move(more));
+}
+
+void warn_of_late_options(const std::vector<std::string>& script) {
+  std::vector<std::string> late;
+  for (std::size_t i = 1; i < script.size(); ++i) {
+    const std::string& word = script[i];
+    const std::string name = word.substr(0, word.find('='));
+    const std::string next = i + 1 < script.size() ? script[i + 1] : "";
+    if (is_our_option(name, name == word ? next : word.substr(name.size() + 1)))
+      late.push_back(name);
+  }
+  if (late.empty()) return;
+  notify(cat("warning: the script gets ", join(late), ". Put Paceline's options before ",
+             script.front()));
 }
 
 std::string script_words(const ScriptArgs& args) {

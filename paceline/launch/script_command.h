@@ -30,6 +30,9 @@ Script no_script(const ScriptArgs& args);
 Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
                                     const Script& script);
 
+// Warns if the script's arguments have an option that can hardly be its own, such as -np.
+void warn_of_late_options(const std::vector<std::string>& script);
+
 // Returns the words that start the same script on another machine, quoted for a shell.
 std::string script_words(const ScriptArgs& args);
 

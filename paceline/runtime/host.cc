@@ -93,6 +93,10 @@ class Host {
   void notice(const std::string& text) const {
     if (options_.on_notice) options_.on_notice(text);
   }
+  void detail(NodeId node, const std::string& text) const {
+    if (options_.on_detail)
+      options_.on_detail(cat(to_string(node.role), " ", node.index, " ", text));
+  }
   RequestHandler::Options handler_options();
 
   Status announce();
@@ -248,7 +252,10 @@ void Host::read_inbox() {
 }
 
 void Host::take(Children::News news) {
-  if (const auto* ended = std::get_if<agent::ChildEnded>(&news.what)) return feed(*ended);
+  if (const auto* ended = std::get_if<agent::ChildEnded>(&news.what)) {
+    detail(news.node, cat("has ended: ", ended->cause));
+    return feed(*ended);
+  }
   const Event& event = std::get<Event>(news.what);
   // What a deposed coordinator still reports must not hide the news of its successor.
   const bool is_current = view_.map->leader == view_.self;
@@ -443,8 +450,9 @@ void Host::carry_out(const agent::Spawn& spawn) {
   }
   // A script that has run out of memory reads its new limit from the status.
   if (spawn.node.role == Role::Worker) fetcher_.refresh();
-  children_.start(spawn.child, spawn.node, command_of(spawn, options_.config, folder, programs_),
-                  job);
+  const os::ProcessSpec command = command_of(spawn, options_.config, folder, programs_);
+  detail(spawn.node, cat("starts ", command.program, "; its log is ", command.log));
+  children_.start(spawn.child, spawn.node, command, job);
 }
 
 void Host::carry_out(const agent::Tell& tell) {

@@ -12,6 +12,7 @@ from conftest import PACELINE, commands_in
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMANDS = [
+    "train",
     "run",
     "join",
     "demo",
@@ -25,7 +26,6 @@ COMMANDS = [
     "runs",
     "fetch",
     "report",
-    "train",
     "check",
     "list",
     "sim",
@@ -38,7 +38,7 @@ def test_help_fits_a_screen_and_begins_with_an_example(paceline):
     done = paceline("--help")
     lines = done.out.splitlines()
     assert done.code == 0 and done.err == ""
-    assert lines[0].startswith("  paceline run ") and lines[1].startswith("  paceline join ")
+    assert lines[0] == "Examples:" and lines[1].startswith("  paceline train ") and lines[2].startswith("  paceline run ")
     assert len(lines) <= 24 and max(map(len, lines)) <= 80
     assert commands_in(done.out) == COMMANDS, "what train starts is not for people"
 
@@ -47,15 +47,25 @@ def test_help_fits_a_screen_and_begins_with_an_example(paceline):
 def test_help_of_each_command(paceline, command):
     done = paceline(command, "--help")
     assert done.code == 0
-    first = done.out.splitlines()[0]
-    assert first.startswith("  ") and f"paceline {command}" in first
-    assert f"Usage: paceline {command}" in done.out
+    label, example, *_ = done.out.splitlines()
+    assert label == "Example:" and f"paceline {command}" in example
+    assert f"Usage: paceline {command} [OPTIONS]" in done.out
 
 
-def test_help_of_run_has_everyday_options_first_and_experiments_last(paceline):
-    _example, _doc, _usage, first, *_, last = paceline("run", "--help").out.split("\n\n")
-    assert first.startswith("Everyday options:") and "--exact" in first and "--merge" in first
-    assert last.startswith("Experiments:") and "--sync" in last and "--step-floor-ms" in last
+def test_help_may_follow_options_and_has_the_main_ones_first(paceline):
+    _example, _doc, usage, first, *_ = paceline("run", "-np", "2", "--help").out.split("\n\n")
+    assert usage == "Usage: paceline run [OPTIONS] SCRIPT [ARGS...]"
+    assert first.startswith("Main options:") and "--sync" in first and "--code" in first
+
+
+def test_a_script_gets_all_later_words_and_our_options_among_them_get_a_warning(paceline, tmp_path):
+    (tmp_path / "echo.sh").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "echo.sh").chmod(0o700)
+    words = "--help -np 2 [1,2] --job= --code x -- --sync=ssp:3"
+    done = paceline("run", "--verbose", "--set=run.seed=7", "--no-python", "echo.sh", *words.split())
+    assert done.out == f"{words}\n"
+    assert "warning: the script gets -np, --sync. Put" in done.err
+    assert "run.seed = 7" in done.err and "worker 0 starts" in done.err and "worker 0 has ended" in done.err
 
 
 def test_without_words_it_shows_help_and_fails(paceline):
@@ -154,10 +164,15 @@ def test_a_wrong_command_line(refused, words):
         (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),
         (["run", "--env", "HOME", "train.py"], "are only for SSH"),
         (["run", "--on=ray", "--resume", "auto", "train.py"], "--resume: Ray's nodes do not see"),
+        (["run", "--job=", "a", "train.py"], "--job: a value is missing"),
+        (["run", "-np", "two", "train.py"], "--workers: expected an integer"),
+        (["run", "a.toml"], "type: paceline train a.toml"),
+        (["train", "a.py"], "type: paceline run a.py"),
+        (["train", "a.csv"], "type: paceline train --data a.csv"),
         (["status", "-"], "this is no ADDRESS:PORT/TOKEN"),
     ],
 )
-def test_a_wrong_address(paceline, words, sentence):
+def test_a_wrong_argument(paceline, words, sentence):
     done = paceline(*words)
     assert (done.code, sentence in done.err) == (2, True), done.err
 

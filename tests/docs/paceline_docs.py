@@ -76,7 +76,7 @@ def commands():
     lines, explained = [], {}
     for name in sorted(paceline("__complete", "").split()[1:], key=lambda name: name != "run"):
         example, doc, _usage, *groups = paceline(name, "--help").split("\n\n")
-        lines += [f"## {name}", "", "```sh", example.strip(), "```", "", doc, ""]
+        lines += [f"## {name}", "", "```sh", example.removeprefix("Example:").strip(), "```", "", doc, ""]
         for group in groups:
             lines += option_group(name, group, explained)
     return lines[:-1]
