@@ -189,9 +189,10 @@ int print_keys(bool json) {
 
 int cmd_check(const CheckArgs& args) {
   if (args.keys) return print_keys(args.json);
-  if (args.config.empty()) {
-    const Error missing{
-        .what = "CONFIG is required", .fix = "see: paceline check --help", .where = "check"};
+  if (args.config.empty() && !args.data && args.program.empty()) {
+    const Error missing{.what = "CONFIG, --data or a worker program is required",
+                        .fix = "see: paceline check --help",
+                        .where = "check"};
     return launch::report_error(missing, args.json);
   }
   const auto config = launch::load_config(args);

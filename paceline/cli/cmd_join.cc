@@ -1,5 +1,6 @@
 // `paceline join` adds this machine to a run.
 
+#include <fstream>
 #include <string>
 #include <vector>
 
@@ -8,6 +9,7 @@
 #include "paceline/launch/console/page.h"
 #include "paceline/launch/job_scheduler.h"
 #include "paceline/launch/joining.h"
+#include "paceline/launch/load_config.h"
 
 namespace paceline::cli {
 namespace {
@@ -24,6 +26,22 @@ Result<runtime::Application> application_of(const launch::JoinArgs& args) {
       .listens = !args.no_listen, .listen = *listen, .advertise = args.advertise};
 }
 
+bool is_compiled(const std::string& file) {
+  std::string magic(4, '\0');
+  std::ifstream(file, std::ios::binary).read(magic.data(), std::ssize(magic));
+  return magic == "\177ELF";
+}
+
+// "--" marks a C++ worker program, unless the file or an option shows what it is.
+launch::JoinArgs with_script_or_program(launch::JoinArgs args) {
+  const bool has_dashes = !args.program.empty();
+  if (!has_dashes && args.script.empty()) return args;
+  const std::string name = has_dashes ? args.program.front() : args.script.front();
+  const bool is_script = args.is_module || args.no_python || name.ends_with(".py");
+  if (has_dashes ? is_script : !is_script && is_compiled(name)) args.script.swap(args.program);
+  return args;
+}
+
 Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch::Session& session) {
   const auto key = read_token(args.key);
   if (!key) return fail(key.error());
@@ -31,7 +49,12 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
   if (!application) return fail(application.error());
   launch::hide_job_scheduler({});
   const bool has_script = !args.script.empty() || args.is_module || args.no_python;
-  const auto script = has_script ? launch::find_script(args) : launch::no_script(args);
+  if (has_script && args.data) {
+    return fail(Code::InvalidArgument, "only a run of `paceline train` uses this option",
+                "put it after a script, or put -- before a worker program", "--data");
+  }
+  const auto script =
+      has_script ? launch::find_script(args) : launch::Script{.workers = args.workers.value_or(1)};
   if (!script) return fail(script.error());
   const auto page = launch::open_page(session.monitor, args.page);
   if (!page) return fail(page.error());
@@ -40,7 +63,8 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
   if (!hosting) return hosting;
   hosting->page = *page;
   hosting->verbose = args.verbose;
-  hosting->invitation = launch::script_words(args);
+  hosting->invitation =
+      has_script ? launch::script_words(args) : launch::input_words(hosting->config);
   return hosting;
 }
 
@@ -48,7 +72,7 @@ Result<launch::Hosting> plan_joining(const launch::JoinArgs& args, const launch:
 
 int cmd_join(const launch::JoinArgs& args) {
   launch::warn_of_late_options(args.script);
-  return launch::host_run(std::bind_front(plan_joining, args));
+  return launch::host_run(std::bind_front(plan_joining, with_script_or_program(args)));
 }
 
 }  // namespace paceline::cli

@@ -1,13 +1,15 @@
-// `run --on`, `doctor --on` and `fetch` replace this process with
+// `run --on`, `train --on`, `doctor --on` and `fetch` replace this process with
 // python/paceline/_launch/remote.py.
 
 #include <set>
+#include <span>
 #include <string>
 #include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/launch/console/output.h"
+#include "paceline/launch/hosting.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
@@ -25,33 +27,69 @@ int hand_to_python(const std::string& name, const report::Json& request,
   return launch::report_error(launch::exec_module("paceline._launch.remote", words), false);
 }
 
-// Returns the script with its flags as one text, followed by the options for the run itself.
-std::vector<std::string> words_of_run(const launch::RunArgs& args,
-                                      const std::vector<std::string>& words) {
-  const std::set<std::string> options{"--on", "--remote-python", "--remote-wheel", "--env",
-                                      "--hf-cache"};
-  const std::set<std::string> flags{"--yes", "-m", "--module", "--no-python", "--no-attach", "--"};
-  std::vector<std::string> kept{launch::script_words(args)};
-  for (std::size_t i = 0; i + args.script.size() < words.size(); ++i) {
+// Returns the options for the run itself, without those that the launcher handles.
+std::vector<std::string> options_of_run(const launch::RunArgs& args,
+                                        std::span<const std::string> words) {
+  std::set<std::string> options{"--on", "--remote-python", "--remote-wheel", "--env", "--hf-cache"};
+  std::set<std::string> flags{"--yes", "-m", "--module", "--no-python", "--no-attach", "--"};
+  if (args.on == "ray") {  // No part of the run is on this machine.
+    options.insert("--report");
+    flags.insert("--json");
+  }
+  std::vector<std::string> kept;
+  for (std::size_t i = 0; i + args.script.size() + args.program.size() < words.size(); ++i) {
     const std::string name = words[i].substr(0, words[i].find('='));
     if (!options.contains(name) && !flags.contains(name)) kept.push_back(words[i]);
     if (options.contains(words[i])) ++i;
   }
-  if (!args.policy_words.is_given) kept.push_back(cat("--policy-words=", args.policy_words.value));
   return kept;
+}
+
+// `command` is the script or the worker program with its arguments, quoted for a shell.
+int start_launcher(const launch::RunArgs& args, report::Json request, const std::string& command,
+                   std::vector<std::string> options) {
+  options.insert(options.begin(), command);
+  if (args.on == "ray") {
+    request.update({{"workers", report::or_null(args.workers)}, {"resume", args.resume}});
+    return hand_to_python("ray", request, options);
+  }
+  const bool is_open = args.open.is_given && !args.open.value.starts_with("127.");
+  request.update({{"on", args.on},
+                  {"min_machines", is_open ? 0 : args.min_machines.value_or(1)},
+                  {"remote_python", args.ssh.python},
+                  {"remote_wheel", args.ssh.wheels},
+                  {"env", args.ssh.variables},
+                  {"hf_cache", args.ssh.hf_cache},
+                  {"yes", args.ssh.yes}});
+  return hand_to_python("ssh", request, options);
 }
 
 }  // namespace
 
-int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words) {
-  const launch::SshArgs& ssh = args.ssh;
-  if ((args.on.empty() || args.on == "ray") && ssh != launch::SshArgs{}) {
+Status check_ssh_options(const launch::RunArgs& args) {
+  if (args.ssh == launch::SshArgs{} || (!args.on.empty() && args.on != "ray")) return {};
+  return fail(Code::InvalidArgument,
+              "--remote-python, --remote-wheel, --env, --hf-cache and --yes are only for SSH",
+              "leave them out, or write --on HOST");
+}
+
+int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
+                 const std::vector<std::string>& words) {
+  if (args.on != "ray" && spec.model.program.empty() && !launch::check_eigen_model(spec)) {
     return launch::report_error(
-        {Code::InvalidArgument,
-         "--remote-python, --remote-wheel, --env, --hf-cache and --yes are only for SSH",
-         "leave them out, or write --on HOST"},
-        false);
+        {Code::InvalidArgument, cat(spec.model.name, " needs LibTorch, which --on does not send"),
+         "use model.name = \"mlp\", or build Paceline on each host and use --open", "--on"},
+        args.json);
   }
+  const report::Json training{{"config", args.config},           {"data", spec.data.path},
+                              {"workers", spec.cluster.workers}, {"servers", spec.cluster.servers},
+                              {"report", args.report},           {"prints_json", args.json}};
+  return start_launcher(args, {{"runs", spec.run.dir}, {"training", training}},
+                        launch::program_words(spec), options_of_run(args, words));
+}
+
+int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words) {
+  if (auto ok = check_ssh_options(args); !ok) return launch::report_error(ok.error(), false);
   if (const std::string& file = args.script.front(); file.ends_with(".toml") && !args.is_module) {
     return launch::report_error(
         {Code::InvalidArgument, "expected a script, got a TOML configuration",
@@ -63,22 +101,11 @@ int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words) {
     args.policy_words.value = launch::policy_words(args, words);
   }
   if (args.on.empty()) return cmd_run(args);
-  if (args.on == "ray") {
-    const report::Json request{{"workers", report::or_null(args.workers)},
-                               {"runs", launch::runs_folder(args)},
-                               {"resume", args.resume}};
-    return hand_to_python("ray", request, words_of_run(args, words));
-  }
-  const bool is_open = args.open.is_given && !args.open.value.starts_with("127.");
-  const report::Json request{{"on", args.on},
-                             {"runs", launch::runs_folder(args)},
-                             {"min_machines", is_open ? 0 : args.min_machines.value_or(1)},
-                             {"remote_python", ssh.python},
-                             {"remote_wheel", ssh.wheels},
-                             {"env", ssh.variables},
-                             {"hf_cache", ssh.hf_cache},
-                             {"yes", ssh.yes}};
-  return hand_to_python("ssh", request, words_of_run(args, words));
+  std::vector<std::string> options = options_of_run(args, words);
+  if (!args.policy_words.is_given)
+    options.push_back(cat("--policy-words=", args.policy_words.value));
+  return start_launcher(args, {{"runs", launch::runs_folder(args)}}, launch::script_words(args),
+                        options);
 }
 
 int cmd_doctor_on(const DoctorArgs& args) {

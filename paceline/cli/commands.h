@@ -7,6 +7,7 @@
 
 #include "paceline/cli/app.h"
 #include "paceline/launch/arguments.h"
+#include "paceline/store/run_spec.h"
 
 // Each command of `paceline` is a function from its options to the exit code. main.cc declares the
 // options.
@@ -56,9 +57,15 @@ struct ReportArgs : RunsArgs {
   std::string output = "report.html";
 };
 
-int cmd_train(const launch::TrainArgs& args);
+// Refuses the options for SSH, unless --on names hosts.
+Status check_ssh_options(const launch::RunArgs& args);
+
+// `words` follow the command's name.
+int cmd_train(const launch::TrainArgs& args, const std::vector<std::string>& words);
+int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
+                 const std::vector<std::string>& words);
 int cmd_run(const launch::RunArgs& args);
-int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words);  // After "run".
+int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words);
 int cmd_fetch(const FetchArgs& args);
 int cmd_join(const launch::JoinArgs& args);
 int cmd_demo(const DemoArgs& args);

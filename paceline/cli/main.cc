@@ -37,6 +37,13 @@ Option data_option(launch::ConfigArgs& args) {
   return {"--data PATH", "The data's file or folder on this machine; sets data.path", &args.data};
 }
 
+Option program_option(launch::ConfigArgs& args) {
+  return {.name = "-- PROGRAM",
+          .doc = "Your own C++ worker program, followed by its arguments",
+          .target = &args.program,
+          .takes_rest = true};
+}
+
 Option verbose_option(bool& verbose) {
   return {"-v, --verbose", "Also prints the settings, and the start, log and end of each process",
           &verbose};
@@ -50,6 +57,7 @@ void add_group(std::vector<Option>& options, const char* heading, std::vector<Op
 std::vector<Option> config_options(launch::ConfigArgs& args) {
   return {
       {"CONFIG", "The run's configuration, a TOML file", &args.config},
+ program_option(args),
       data_option(args),
       {"--sync POLICY", "A policy from `paceline list policies`, such as dssp (elastic_bsp:15)",
        &args.sync},
@@ -114,14 +122,44 @@ ScriptOptions script_options(launch::ScriptArgs& args) {
 }
 
 std::vector<Option> ssh_options(launch::SshArgs& args) {
-  return {
-      {"--env NAME", "Passes a variable to the hosts; repeatable", &args.variables},
-      {"--hf-cache NAME", "Sends a model or data set from the Hugging Face cache; repeatable",
-       &args.hf_cache},
-      {"--yes", "Sends large folders, and files that git ignores, without asking", &args.yes},
-      {"--remote-python PATH", "A Python on the hosts (a copy of this environment)", &args.python},
-      {"--remote-wheel FILE", "Paceline for another processor or an older system; repeatable",
-       &args.wheels}};
+  return {{"--env NAME", "Passes a variable to the hosts; repeatable", &args.variables},
+          {"--yes", "Sends large folders, and files that git ignores, without asking", &args.yes},
+          {"--remote-wheel FILE", "Paceline for another processor or an older system; repeatable",
+           &args.wheels}};
+}
+
+Option on_option(launch::RunArgs& args) {
+  return {"--on HOST,...",
+          "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on "
+          "a Ray cluster",
+          &args.on};
+}
+
+Option resume_option(launch::RunArgs& args) {
+  return {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run",
+          &args.resume};
+}
+
+Option job_option(launch::RunArgs& args) {
+  return {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &args.job};
+}
+
+std::vector<Option> train_options(launch::TrainArgs& args) {
+  std::vector<Option> options;
+  add_group(options, "Main options", config_options(args));
+  options.push_back({"-n, -np, --workers N",
+                     "Workers on each machine; with Ray, in all (cluster.workers, or 4)",
+                     &args.workers});
+  options.push_back(on_option(args));
+  options.push_back(resume_option(args));
+  add_group(options, "Other machines", open_options(args));
+  add_group(options, "Hosts of --on", ssh_options(args.ssh));
+  add_group(options, "Further settings",
+            {{"--report FILE", "Writes an HTML report", &args.report},
+             page_option(args.page),
+             job_option(args),
+             verbose_option(args.verbose)});
+  return options;
 }
 
 std::vector<Option> run_options(launch::RunArgs& args) {
@@ -131,19 +169,20 @@ std::vector<Option> run_options(launch::RunArgs& args) {
       options, "Main options",
       {shared.script,
        shared.workers,
-       {"--on HOST,...",
-        "Also trains on each [USER@]HOST[:PORT] or the hosts of FILE.toml, over SSH; ray: on "
-        "a Ray cluster",
-        &args.on},
+       on_option(args),
        {"--sync POLICY", "Uses the parameter server, with a policy from `paceline list policies`",
         &args.sync},
        {"--code CODE", "Uses the parameter server with bsp, and a code from `paceline list codes`",
         &args.code},
-       {"--resume RUN", "Continues a run: latest, a name, or auto for this job's run",
-        &args.resume}});
+       resume_option(args)});
   add_group(options, "Other machines", open_options(args));
   options.push_back(shared.accept_difference);
   add_group(options, "Hosts of --on", ssh_options(args.ssh));
+  options.push_back({"--remote-python PATH", "A Python on the hosts (a copy of this environment)",
+                     &args.ssh.python});
+  options.push_back({"--hf-cache NAME",
+                     "Sends a model or data set from the Hugging Face cache; repeatable",
+                     &args.ssh.hf_cache});
   add_group(options, "How the script starts",
             {shared.is_module, shared.no_python, shared.no_attach});
   add_group(
@@ -157,7 +196,7 @@ std::vector<Option> run_options(launch::RunArgs& args) {
   add_group(
       options, "Further settings",
       {page_option(args.page),
-       {"--job NAME", "The job of --resume auto (the scheduler's job ID)", &args.job},
+       job_option(args),
        {"--split-batches auto|on|off",
         "The workers divide each batch; off: each batch stays whole (auto)", &args.split_batches},
        shared.step_floor,
@@ -172,8 +211,10 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
   ScriptOptions shared = script_options(args);
   shared.script.doc = "The script and its arguments; none for a run of `paceline train`";
   shared.script.is_required = false;
+  shared.workers.doc = "Workers on this machine (1, or one per GPU for a script)";
   std::vector<Option> options{
       shared.script,
+      program_option(args),
       shared.workers,
       data_option(args),
       {"--listen [ADDRESS:]PORT", "Where other machines reach this one (the run's port number)",
@@ -248,14 +289,6 @@ int main(int argc, char** argv) {
   DoctorArgs doctor;
   std::string shell;
 
-  std::vector<Option> train_options = config_options(train);
-  for (const Option& option : open_options(train)) train_options.push_back(option);
-  train_options.push_back({"--resume RUN",
-                           "Continues from a run's newest checkpoint (latest, or a name)",
-                           &train.resume});
-  train_options.push_back({"--report FILE", "Writes an HTML report", &train.report});
-  train_options.push_back(page_option(train.page));
-  train_options.push_back(verbose_option(train.verbose));
   std::vector<Option> check_options = config_options(check);
   check_options.push_back({"--keys", "Lists all keys of a configuration instead", &check.keys});
 
@@ -263,7 +296,11 @@ int main(int argc, char** argv) {
       {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
        "Trains a built-in model or your own C++ model. It uses the parameter server, and needs no "
        "PyTorch.",
-       train_options, [&] { return cmd_train(train); }, Group::Train},
+       train_options(train),
+       [&] {
+         return cmd_train(train, {argv + 2, argv + argc});
+       },
+       Group::Train},
       {"run", "paceline run --open train.py",
        "Trains the model of your PyTorch script. Put Paceline's options before the script. A plain "
        "loop "

@@ -225,7 +225,8 @@ void Ending::follow_end(const RunEnd& end) {
 // The coordinator's last message may never arrive, so the workers also hear from their agent how
 // the run has ended. A script acts on that, after Ctrl+C for example.
 void Ending::close(Close close) {
-  close.exit.has_finished = close.end.exit_code == ExitCode::Ok && has_main_worker();
+  const bool sees_the_end = !parts_.options.is_script || has_main_worker();
+  close.exit.has_finished = close.end.exit_code == ExitCode::Ok && sees_the_end;
   close.since = parts_.turn.now;
   close_ = std::move(close);
   const RunEnd& end = close_->end;

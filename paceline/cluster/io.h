@@ -183,7 +183,7 @@ struct Exit {
   bool has_led = false;                // This host led at the end, so it writes the summary.
   Duration grace{};
   bool revokes_final = false;  // The main script has failed after the run took it for complete.
-  bool has_finished = false;   // The run has ended well, and so has its main script on this host.
+  bool has_finished = false;   // The run has ended well, and so has any main script on this host.
   bool is_script_cut_short = false;  // The main script did not reach its end.
   std::string remote_model = {};     // "FOLDER on NAME", if another host has saved the last model.
 };

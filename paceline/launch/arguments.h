@@ -16,9 +16,10 @@ struct OptionalValue {
 };
 
 struct ConfigArgs {
-  std::string config;               // CONFIG.toml
-  std::vector<std::string> set;     // "a.b=value"
-  std::optional<std::string> data;  // Value of data.path.
+  std::string config;                // CONFIG.toml
+  std::vector<std::string> set;      // "a.b=value"
+  std::optional<std::string> data;   // Value of data.path.
+  std::vector<std::string> program;  // A C++ worker program, followed by its arguments.
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;
   std::optional<std::string> exchange;
@@ -36,10 +37,6 @@ struct OpenArgs {
   std::string advertise;
   std::optional<std::string> trust;
 };
-struct TrainArgs : ConfigArgs, OpenArgs {
-  std::string report;               // File for a copy of the report.
-  std::optional<std::string> page;  // "HOST:PORT", or "off"
-};
 struct ScriptArgs : ConfigArgs {
   std::vector<std::string> script;       // The script's arguments follow its name.
   std::optional<std::uint32_t> workers;  // The default is one for each GPU, or one.
@@ -48,7 +45,7 @@ struct ScriptArgs : ConfigArgs {
   bool no_python = false;
   bool no_attach = false;
   std::optional<std::string> accept_difference;
-  std::optional<std::string> page;
+  std::optional<std::string> page;  // "HOST:PORT", or "off"
 };
 struct SshArgs {
   std::string python;
@@ -65,6 +62,10 @@ struct RunArgs : ScriptArgs, OpenArgs {
   // Result of policy_words() for the command that the user has typed. A launcher passes it on to
   // the command that it starts. It is empty if the user has called a Python function.
   OptionalValue policy_words;
+};
+// `train` has the launchers of `run`, and no script.
+struct TrainArgs : RunArgs {
+  std::string report;  // File for a copy of the report.
 };
 struct JoinArgs : ScriptArgs {
   std::string key;     // "ADDRESS:PORT/TOKEN", or "-"

@@ -14,6 +14,7 @@
 #include "paceline/launch/console/page.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
+#include "paceline/launch/load_config.h"
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
@@ -255,8 +256,10 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   std::error_code error;
   const bool is_latest =
       std::filesystem::equivalent(store::RunSpec{}.run.dir + "/latest", folder.path, error);
-  return cat("; --resume ", is_latest ? "latest" : launch::quoted(folder.path.string()),
-             " goes on from there");
+  const std::string run = is_latest ? "latest" : launch::quoted(folder.path.string());
+  if (hosting.config.is_script()) return cat("; --resume ", run, " goes on from there");
+  const std::string inputs = input_words(hosting.config);
+  return cat("; to go on, type: paceline train --resume ", run, inputs.empty() ? "" : " ", inputs);
 }
 
 // `prefix` stands before the path of a model that is saved.
@@ -503,6 +506,10 @@ Status check_worker_program(const store::RunSpec& config) {
     return fail(Code::Refused, cat("there is no worker program in ", os::program_folder()),
                 "run `make build`, and use build/release/bin/paceline");
   }
+  return check_eigen_model(config);
+}
+
+Status check_eigen_model(const store::RunSpec& config) {
   const auto data = train::find_data(config.data.name);
   if (!data) return fail(data.error());
   if (train::is_native(config.model.name, (*data)->shape, (*data)->classes)) return {};

@@ -61,5 +61,7 @@ Status check_advertised(const std::string& address);
 
 // Checks that the program of the C++ workers exists.
 Status check_worker_program(const store::RunSpec& config);
+// Checks that the built-in model needs no LibTorch.
+Status check_eigen_model(const store::RunSpec& config);
 
 }  // namespace paceline::launch

@@ -24,10 +24,10 @@ inline bool is_replaced(const std::optional<std::string>& own, const std::string
 
 // With `--resume auto`, all processes of a job meet in runs/jobs/NAME, however often they start:
 //
-//   command    fingerprint of the script's name and arguments
+//   command    fingerprint of the script's name and arguments, or of a C++ model's configuration
 //   run        name of the job's newest run
 //   hosts/ID   heartbeat of one host: a counter, and the keys with which others join through it
-//   RUN.done   exists once the main script of that run has ended well
+//   RUN.done   exists once that run and its main script have ended well
 //
 // It uses neither locks nor file times, because shared file systems differ in both.
 //

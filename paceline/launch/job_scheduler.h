@@ -5,8 +5,8 @@
 
 #include "paceline/base/result.h"
 
-// A job scheduler (Slurm, Open MPI, torchrun) starts `paceline run` several times. The first
-// process starts the run, and the other processes join it.
+// A job scheduler (Slurm, Open MPI, torchrun) starts `paceline run` or `train` several times. The
+// first process starts the run, and the other processes join it.
 namespace paceline::launch {
 
 struct JobScheduler {

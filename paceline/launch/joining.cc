@@ -99,7 +99,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   if (has_program && !names_key(args, "model.program")) {
     return fail(Code::InvalidArgument,
                 cat("the workers of this run are a program of its owner, ", spec->model.program),
-                "name your copy with --set model.program=PATH", "model.program");
+                "name your copy last: -- PROGRAM ARGS", "model.program");
   }
   drop_programs_and_paths(*spec);
   spec->model = {.name = spec->model.name};

@@ -88,6 +88,13 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   return {};
 }
 
+// A name that is no file here may be a command in PATH.
+std::string path_of_program(const std::string& name) {
+  if (name.find('/') != name.npos || !store::is_missing(name)) return name;
+  const std::string found = find_in_path(name);
+  return found.empty() ? name : found;
+}
+
 template <typename Parse>
 Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Override> overrides,
                                  const Parse& parse) {
@@ -97,6 +104,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
     overrides.push_back(std::move(*setting));
   }
   if (args.data) overrides.push_back({"data.path", *args.data, "--data"});
+  if (!args.program.empty())
+    overrides.push_back({"model.program", path_of_program(args.program.front()), "PROGRAM"});
   if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
   if (args.split_batches)
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
@@ -105,6 +114,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (args.exchange) overrides.push_back({"sync.exchange", *args.exchange, "--exchange"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
   Result<store::RunSpec> config = parse(overrides);
+  if (config && !args.program.empty())
+    config->model.arguments.assign(args.program.begin() + 1, args.program.end());
   if (!config || !config->model.program.empty()) return config;
   const train::DataSource& data = **train::find_data(config->data.name);
   if (config->data.path.empty()) config->data.path = data.default_path;
@@ -120,7 +131,9 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
                                   {"data.path", has_usual_data ? "" : config.data.path}}) {
     if (path.empty() || names_key(args, key)) continue;
     return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
-                cat("if you trust it, add --set ", launch::quoted(cat(key, "=", path))), key);
+                cat("if you trust it, add ", input_words(config),
+                    config.model.program.empty() ? "" : ", with the program's arguments"),
+                key);
   }
   return {};
 }
@@ -195,8 +208,32 @@ void drop_programs_and_paths(store::RunSpec& spec) {
   spec.data.path.clear();
 }
 
+std::vector<std::string> program_with_arguments(const store::RunSpec& spec) {
+  std::vector<std::string> words = spec.model.arguments;
+  if (!spec.model.program.empty()) words.insert(words.begin(), spec.model.program);
+  return words;
+}
+
+std::string program_words(const store::RunSpec& spec) {
+  std::vector<std::string> words = program_with_arguments(spec);
+  for (std::string& word : words) word = launch::quoted(word);
+  return join(words, " ");
+}
+
+std::string input_words(const store::RunSpec& spec) {
+  const auto data = train::find_data(spec.data.name);
+  const bool has_program = !spec.model.program.empty();
+  const bool has_usual_data = !has_program && data && (*data)->default_path == spec.data.path;
+  std::vector<std::string> words;
+  if (!spec.data.path.empty() && !has_usual_data)
+    words = {"--data", launch::quoted(spec.data.path)};
+  if (has_program) words.push_back(cat("-- ", program_words(spec)));
+  return join(words, " ");
+}
+
 bool names_key(const ConfigArgs& args, std::string_view key) {
   if (key == "data.path" && args.data) return true;
+  if (key == "model.program" && !args.program.empty()) return true;
   return std::ranges::any_of(args.set, [&](const std::string& setting) {
     const auto override = store::parse_override(setting);
     return override && override->key == key;
@@ -220,7 +257,7 @@ std::string runs_folder(const ConfigArgs& args, std::string otherwise) {
 
 Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   std::string dir = store::RunSpec{}.run.dir;
-  if (!args.config.empty()) {
+  if (!args.config.empty() && !names_key(args, "run.dir")) {
     const auto given = store::read_run_spec(args.config);
     if (!given) return given;
     dir = given->run.dir;

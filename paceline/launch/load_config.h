@@ -32,7 +32,14 @@ Status check_data(const store::RunSpec& config);
 // Removes what would let another's spec choose what this machine runs, reads or writes.
 void drop_programs_and_paths(store::RunSpec& spec);
 
-// Says whether --set names this key.
+// Returns a C++ worker program and its arguments, or nothing for a built-in model.
+std::vector<std::string> program_with_arguments(const store::RunSpec& spec);
+std::string program_words(const store::RunSpec& spec);  // The same, quoted for a shell.
+// Returns "--data PATH -- PROGRAM ARGS", as far as a join or a resume of a C++ model must name
+// them.
+std::string input_words(const store::RunSpec& spec);
+
+// Says whether the command line sets this key.
 bool names_key(const ConfigArgs& args, std::string_view key);
 // Returns the default spec with what --set says about `key`. It ignores a wrong value.
 store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key);

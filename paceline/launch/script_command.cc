@@ -92,6 +92,12 @@ Status find_command(const std::string& name, Script& script) {
   return {};
 }
 
+std::uint32_t count_workers(const ScriptArgs& args) {
+  if (args.workers.value_or(2) > 1) list_gpus();
+  const auto gpus = static_cast<std::uint32_t>(os::visible_gpus().size());
+  return args.workers.value_or(std::max(1U, gpus));
+}
+
 // A script may have its own --sync or --code, so their values decide.
 bool is_our_option(const std::string& name, const std::string& value) {
   const std::string kind = value.substr(0, value.find_first_of(":(,"));
@@ -126,7 +132,7 @@ Result<Script> find_script(const ScriptArgs& args) {
   Script script{.program = python.value_or(""),
                 .arguments = args.script,
                 .python = python.value_or("python3"),
-                .workers = no_script(args).workers};
+                .workers = count_workers(args)};
   const std::string& name = args.script.front();
   std::error_code error;
   const Status found = args.is_module ? find_module(name, script)
@@ -136,12 +142,6 @@ Result<Script> find_script(const ScriptArgs& args) {
   if (!found) return fail(found.error());
   if (!args.no_attach) set_startup_path();
   return script;
-}
-
-Script no_script(const ScriptArgs& args) {
-  if (args.workers.value_or(2) > 1) list_gpus();
-  const auto gpus = static_cast<std::uint32_t>(os::visible_gpus().size());
-  return Script{.workers = args.workers.value_or(std::max(1U, gpus))};
 }
 
 Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
@@ -181,7 +181,7 @@ void warn_of_late_options(const std::vector<std::string>& script) {
       late.push_back(name);
   }
   if (late.empty()) return;
-  notify(cat("warning: the script gets ", join(late), ". Put Paceline's options before ",
+  notify(cat("warning: ", script.front(), " gets ", join(late), ". Put Paceline's options before ",
              script.front()));
 }
 

@@ -23,9 +23,6 @@ struct Script {
 // else a command in PATH.
 Result<Script> find_script(const ScriptArgs& args);
 
-// Returns a Script without a program, for a machine that brings C++ workers.
-Script no_script(const ScriptArgs& args);
-
 // Puts this host's command and workers into the spec, and applies the options.
 Result<store::RunSpec> on_this_host(store::RunSpec spec, const ScriptArgs& args,
                                     const Script& script);

@@ -186,7 +186,8 @@ Status RequestHandler::check(const AskJoin& join, const net::Caller& caller) con
     return fail(Code::InvalidArgument, "it has not proven its key");
   if (join.script_sha256 != options_.script_sha256) {
     if (!config.is_script())
-      return fail(Code::InvalidArgument, "the run trains no script", "join without one");
+      return fail(Code::InvalidArgument, "the run trains no script",
+                  "join without one, or put -- before a worker program");
     return fail(Code::InvalidArgument, cat("its script is not the run's ", config.model.name),
                 "copy the script from the machine on which the run was started");
   }

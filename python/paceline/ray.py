@@ -16,7 +16,7 @@ import ray.train
 from ray import cloudpickle
 
 import paceline
-from paceline._launch.ray_cluster import REPORTS_FILE, REPORTS_VARIABLE, Job
+from paceline._launch.ray_cluster import REPORTS_FILE, REPORTS_VARIABLE, Command, Job
 from paceline.errors import InvalidArgument, Unavailable
 
 __all__ = ["Trainer", "report"]
@@ -128,8 +128,9 @@ class Trainer:
             The driver cannot write to the storage.
         """
         job = Job(self._filesystem, self._storage)
+        command = Command("run", [_SCRIPT], {_SCRIPT: self._script})
         try:
-            leader = job.run([_SCRIPT], self._options, self._workers, self._resources, f"{job.path}/files", {_SCRIPT: self._script})
+            leader = job.run(command, self._options, self._workers, self._resources, f"{job.path}/files")
         except Unavailable as error:
             raise ray.train.TrainingFailedError(str(error)) from error
         if leader.exit_code:

@@ -64,7 +64,7 @@ def test_a_script_gets_all_later_words_and_our_options_among_them_get_a_warning(
     words = "--help -np 2 [1,2] --job= --code x -- --sync=ssp:3"
     done = paceline("run", "--verbose", "--set=run.seed=7", "--no-python", "echo.sh", *words.split())
     assert done.out == f"{words}\n"
-    assert "warning: the script gets -np, --sync. Put" in done.err
+    assert "warning: echo.sh gets -np, --sync. Put" in done.err
     assert "run.seed = 7" in done.err and "worker 0 starts" in done.err and "worker 0 has ended" in done.err
 
 

@@ -127,7 +127,7 @@ def test_a_report_follows_no_planted_link(paceline, runs, tmp_path):
     assert paceline("report", "latest", "-o", link).code == 0 and target.read_text() != "own"
 
 
-@pytest.mark.parametrize("key", ["model.program", "data.path"])
-def test_a_resumed_folder_chooses_no_program_and_no_path(refused, runs, key):
+@pytest.mark.parametrize("key, option", [("model.program", "--"), ("data.path", "--data")])
+def test_a_resumed_folder_chooses_no_program_and_no_path(refused, runs, key, option):
     (runs / "latest/config.toml").write_text(f'{key} = "/evil"\ntrain.samples = 9\n')
-    assert f"--set {key}=/evil" in refused(2, "train", "--resume", "latest")["fix"]
+    assert f"add {option} /evil" in refused(2, "train", "--resume", "latest")["fix"]

@@ -1,8 +1,9 @@
-"""Real job schedulers start `paceline run` several times, and it becomes one run."""
+"""Real job schedulers start `paceline run` or `train` several times, and it becomes one run."""
 
 import contextlib
 import json
 import os
+import pathlib
 import shutil
 import signal
 import socket
@@ -10,8 +11,9 @@ import subprocess
 import sys
 
 import jobs
+import launched_models
 import pytest
-from conftest import BIN, FORCE_SHARING, ROOT, start_script, wait_for
+from conftest import BIN, DEADLINE, FORCE_SHARING, ROOT, start_script, wait_for
 from torch.distributed import TCPStore
 
 # Under a job scheduler the first process opens the default port, so these tests run one after the other.
@@ -111,6 +113,24 @@ def test_open_mpi(tmp_path):
     )
     check(done, 3)
     assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["collective_exchanges"] == 0, "Gloo is not encrypted"
+
+
+@pytest.mark.full
+def test_train_under_open_mpi_stops_and_resumes_its_job(tmp_path):
+    train = launched_models.command(tmp_path, "--resume", "auto", "--job", "a")
+    (tmp_path / "run.toml").write_text(f'run.dir = "mine"{launched_models.CONFIG}')
+    (tmp_path / "hold").write_text("5")
+    with subprocess.Popen(train, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as first:
+        decisions = tmp_path / "mine/latest/decisions.jsonl"
+        wait_for("some steps", lambda: first.poll() or (decisions.exists() and decisions.read_text().count("pushed") > 4))
+        first.terminate()
+        assert f"--data '{tmp_path}/my data' -- {tmp_path}/worker 'an argument'" in first.communicate(timeout=DEADLINE)[1]
+    (tmp_path / "hold").unlink()
+    mpirun = ["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3"]
+    done = subprocess.run([*mpirun, *train], cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
+    assert done.returncode == 0 and "the job goes on from" in done.stderr, done.stderr
+    launched_models.check(done.stdout, workers=3)
+    assert subprocess.run([*train, "more"], cwd=tmp_path, timeout=DEADLINE).returncode == 2, "another training must not pass for finished"
 
 
 @pytest.mark.full
@@ -214,6 +234,22 @@ def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
     assert state() == "COMPLETED"
     assert (tmp_path / "log").read_text().count("3 workers trained") == 2
     jobs.check_weights(tmp_path)
+
+
+@pytest.mark.full
+def test_train_forms_one_run_under_slurm_and_loses_its_first_node(tmp_path, slurm):
+    train = launched_models.command(tmp_path, "-np", "1", "--resume", "auto")
+    (tmp_path / "hold").write_text("5")  # Only the first node looks here.
+    job = subprocess.Popen(["srun", "-N3", "--no-kill", *train], cwd=tmp_path, env=slurm, stdout=subprocess.PIPE)
+    try:
+        launched_models.wait_for_three_machines(tmp_path / "runs/latest")
+        child = json.loads((tmp_path / "runs/latest/processes.json").read_text())["processes"][0]["pid"]
+        agent = int(pathlib.Path(f"/proc/{child}/stat").read_text().split()[3])
+        os.kill(agent, signal.SIGKILL)  # The node's other processes die with it.
+        launched_models.check(job.communicate(timeout=DEADLINE)[0], workers=3)
+    finally:
+        job.terminate()
+    assert any(tmp_path.glob("runs/jobs/slurm-*/*.done"))
 
 
 @pytest.mark.full

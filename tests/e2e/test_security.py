@@ -36,7 +36,7 @@ def assert_clean(text):
 def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
     program = f"--set=model.program={BIN / 'quick_worker'}"
     run = OpenRun(hosts, tmp_path, program)
-    run.admit(1, program)
+    run.admit(1, BIN / "quick_worker")
     run.wait_for_steps(0, [0, 1], 5)
     status = ask_with_token(run, {"ask": "status"})
     for question in [{"ask": "stop"}, {"ask": "save"}, {"ask": "revoke"}, {"ask": "remove", "machine": "1"}]:
@@ -105,9 +105,9 @@ def test_a_machine_takes_no_program_and_no_path_from_the_run(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path, *(f"--set={key}={json.dumps(str(path))}" for key, path in paths.items()))
     run.join(1)
     assert run.exit_codes(1) == [2]
-    assert "--set model.program=PATH" in run.errors(1)
+    assert "-- PROGRAM ARGS" in run.errors(1)
     assert_clean(run.errors(1))
-    run.join(1, "--set", f"model.program={BIN / 'paceline-worker'}")
+    run.join(1, "--", BIN / "paceline-worker")
     run.wait_for("its steps", lambda: sum(worker["steps"] > 0 for worker in run.status(0).get("workers", [])) == 2)
     assert [path.parent.name for path in tmp_path.glob("*/ran")] == ["0"]
     assert str(tmp_path) not in (run.run_folder(1) / "config.toml").read_text()

@@ -16,8 +16,9 @@ import threading
 import types
 
 import calm_runs
+import launched_models
 import pytest
-from conftest import FORCE_SHARING, PACELINE, ROOT, hear_ctrl_c, wait_for
+from conftest import DEADLINE, FORCE_SHARING, PACELINE, ROOT, hear_ctrl_c, wait_for
 
 from paceline._launch.ssh import probes
 from paceline._launch.ssh.files import Files
@@ -120,6 +121,16 @@ def start(project, hosts, name, *options):
     errors = project.parent / "errors"
     with errors.open("w") as file:
         return subprocess.Popen(words, cwd=project, stderr=file, preexec_fn=hear_ctrl_c), errors.read_text
+
+
+def test_train_sends_its_program_and_its_data_and_installs_no_python(project, tmp_path):
+    train = launched_models.command(project, "--on", "box", "--min-machines", "2", "--open=127.0.0.1:0", data="../rows")
+    (project / ".pacelineignore").write_text("worker")
+    done = subprocess.run(train, cwd=project, capture_output=True, text=True, timeout=DEADLINE)
+    assert done.returncode == 2 and "the hosts need worker" in done.stderr and not (project / "runs").exists()
+    (project / ".pacelineignore").unlink()
+    launched_models.check(subprocess.check_output(train, cwd=project, timeout=DEADLINE), workers=4)
+    assert {path.name.split("-")[0] for path in tmp_path.glob("the home/.cache/paceline/envs/*")} == {"paceline", "input"}
 
 
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):

@@ -4,15 +4,17 @@ import json
 import os
 import pathlib
 import runpy
+import subprocess
 import sys
 
+import launched_models
 import pyarrow.fs
 import pytest
 import ray
 import ray.tune
 import safetensors.torch
 import torch
-from conftest import BIN, DEADLINE, FORCE_SHARING, start_script, wait_for
+from conftest import BIN, DEADLINE, FORCE_SHARING, processes_of, start_script, wait_for
 from ray.cluster_utils import Cluster
 
 pytestmark = pytest.mark.full
@@ -85,6 +87,30 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     monkeypatch.chdir(project)
     monkeypatch.setattr(sys, "argv", ["train.py", str(tmp_path), output.split("steps:")[1].split()[0]])
     torch.testing.assert_close(trained, dict(runpy.run_path("train.py")["trainer"].model.state_dict()), atol=1e-5, rtol=0)
+
+
+def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
+    project = tmp_path / "project"
+    train = launched_models.command(project, "--on", "ray", "-np", "3", "--report", "mine.html")
+    (project / ".rayignore").write_text("run.toml")
+    variables = os.environ | {"RAY_ADDRESS": cluster.address, "PACELINE_PYTHON": sys.executable}
+    run = subprocess.Popen(train, cwd=project, env=variables, stdout=subprocess.PIPE)
+    try:
+        folder = wait_for("the run's folder", lambda: next(project.glob("runs/*-ray-*"), None))
+        (folder / "hold").write_text("5")
+        nodes = [cluster.add_node(num_cpus=1) for _ in range(3)]
+        first = wait_for("the first machine", lambda: next(folder.glob("*/latest/owner.key"), None)).parent
+        launched_models.wait_for_three_machines(first)
+        child = json.loads((first / "processes.json").read_text())["processes"][0]["pid"]
+        its = pathlib.Path(f"/proc/{child}/environ").read_text().split("\0")
+        (lost,) = [node for node in nodes if f"RAY_RAYLET_PID={node.all_processes['raylet'][0].process.pid}" in its]
+        cluster.remove_node(lost, allow_graceful=False)
+        wait_for("the end of its processes", lambda: not processes_of(first.resolve()))
+        (folder / "hold").unlink()
+        launched_models.check(run.communicate(timeout=DEADLINE)[0], workers=3)
+    finally:
+        run.kill()
+    assert run.returncode == 0 and (project / "runs/latest/checkpoints/final.safetensors").exists() and (project / "mine.html").exists()
 
 
 def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, tmp_path, monkeypatch):

@@ -1,7 +1,7 @@
-"""Runs a command on a Ray cluster, for `paceline.ray.Trainer` and `paceline run --on ray`.
+"""Runs a command on a Ray cluster, for `paceline.ray.Trainer` and `--on ray`.
 
 Ray places the workers, and replaces lost machines. On each machine an actor starts the command that people type elsewhere:
-`paceline run --open` on the first machine, and `paceline join` on the others. The run survives the loss of any machine.
+`paceline run --open` or `train --open` on the first machine, and `paceline join` on the others. The run survives the loss of any machine.
 
 Invariants:
   (1) The driver copies all results to the storage. So the nodes need no shared disk and no credentials.
@@ -11,6 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 import os
@@ -30,10 +31,12 @@ import pyarrow.fs
 import ray
 
 from paceline._base import environment, saved_folders
+from paceline._launch.training import Training, portable
 from paceline.errors import InvalidArgument, Unavailable
 
 REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
 REPORTS_FILE = "reports.jsonl"
+_CONFIG = ".paceline-config.toml"  # A machine's copy of the configuration of `train`.
 _POLL_SECONDS = 0.5
 _NOTICE_SECONDS = 10  # Wait for a place after which the user is told.
 _JOIN_SECONDS = 1800  # Default of cluster.join_timeout.
@@ -42,31 +45,68 @@ _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
 # The driver lets the machines join, and says itself where their files end up.
 _NOT_SHOWN = re.compile(r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on) .*\n|; the main script saves .*")
+_RESULT = re.compile(r"paceline: (model:|no steps were left|the model is in).*|^report .*", re.MULTILINE)
 _NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.
 _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
 
 
+@dataclasses.dataclass(frozen=True)
+class Command:
+    """What each machine starts."""
+
+    name: str  # "run" or "train"
+    words: Sequence[str]  # Last words of that command, and of `join`.
+    files: Mapping[str, str] = dataclasses.field(default_factory=dict)  # Texts of further files for the working folder.
+    inputs: Sequence[str] = ()  # Paths that must exist on each machine.
+    programs: Sequence[str] = ()  # Inputs that must be executable.
+
+
 def run_command(script: Sequence[str], options: Sequence[str], workers: int, runs: str) -> int:
     """Trains in a copy of the current folder, and returns the exit code. With 0 workers, each GPU gets one."""
+    _connect(runs)
+    gpus = int(ray.cluster_resources().get("GPU", 0))
+    code, folder = _run_job(Command("run", script), options, workers or gpus or 1, {"CPU": 1, "GPU": min(gpus, 1)}, runs)
+    if folder:
+        _say(f"the run's folder is now {os.path.relpath(folder)}, and the script's files are in the current folder")
+    return code
+
+
+def train_command(training: Training, options: Sequence[str], runs: str) -> int:
+    """Does the same for a C++ model. Each worker gets one CPU."""
+    files = {_CONFIG: pathlib.Path(training.config).read_text()} if training.config else {}
+    options = [_CONFIG if word == training.config else word for word in options]
+    command = Command("train", training.words(), files, training.inputs(), [portable(path) for path in training.program[:1]])
+    with contextlib.redirect_stdout(sys.stderr if training.prints_json else sys.stdout):
+        _connect(runs)
+        code, folder = _run_job(command, options, training.workers, {"CPU": 1}, runs)
+    if folder and training.report:
+        shutil.copyfile(folder / "report.html", training.report)
+    if folder and training.prints_json:
+        print((folder / "summary.json").read_text(), end="")
+    return code
+
+
+def _connect(runs: str) -> None:
     submitted = json.loads(os.environ.get("RAY_JOB_CONFIG_JSON_ENV_VAR", "{}")).get("runtime_env") or {}  # from `ray job submit`
     upload = {"working_dir": ".", "excludes": [f"/{os.path.relpath(runs)}/"]}
     try:
         ray.init(runtime_env={name: value for name, value in upload.items() if name not in submitted})
     except (ValueError, RuntimeError, ray.exceptions.RayError) as error:
         raise InvalidArgument(str(error), "check RAY_ADDRESS, and list large files in .rayignore", "--on ray") from error
-    gpus = int(ray.cluster_resources().get("GPU", 0))
-    workers = workers or gpus or 1
+
+
+def _run_job(command: Command, options: Sequence[str], workers: int, resources: Mapping[str, float], runs: str) -> tuple[int, pathlib.Path | None]:
+    """Returns the exit code, and the run's folder if it has a summary."""
     job = Job(pyarrow.fs.LocalFileSystem(), os.path.abspath(runs))
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, job.stop)
-    resources = {"CPU": 1, "GPU": min(gpus, 1)}
-    leader = job.run(script, [f"--min-machines={workers}", *options], (workers, workers), resources, os.getcwd(), {})
-    if leader.has_summary:
-        os.symlink(os.path.basename(job.path), f"{job.path}.link")
-        os.replace(f"{job.path}.link", f"{runs}/latest")
-        _say(f"the run's folder is now {os.path.relpath(job.path)}, and the script's files are in the current folder")
-    return leader.exit_code or 0
+    leader = job.run(command, [f"--min-machines={workers}", *options], (workers, workers), resources, os.getcwd())
+    if not leader.has_summary:
+        return leader.exit_code or 0, None
+    os.symlink(os.path.basename(job.path), f"{job.path}.link")
+    os.replace(f"{job.path}.link", f"{runs}/latest")
+    return leader.exit_code or 0, pathlib.Path(job.path)
 
 
 class Job:
@@ -88,24 +128,23 @@ class Job:
 
     def run(
         self,
-        script: Sequence[str],
+        command: Command,
         options: Sequence[str],
         workers: tuple[int, int],
         resources: Mapping[str, float],
         outputs: str,
-        files: Mapping[str, str],
     ) -> _State:
-        """Returns the last state of the leader. Each worker also gets `files`, and the main worker's new files go to `outputs`."""
+        """Returns the last state of the leader. The main worker's new files go to `outputs`."""
         least, most = workers
         custom = dict(resources)
         # The strategy keeps the actors out of the caller's placement group. That of a Tune trial has no room for them.
         actor: Any = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="DEFAULT")(_Machine)
         actor = actor.options(num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom)
-        machines = [actor.remote(script, files, self.path) for _ in range(most)]
+        machines = [actor.remote(command, self.path) for _ in range(most)]
         try:
             first = self._place(machines, least, resources, options)
             ended = self._watch(machines, first, [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *options])
-            return self._collect(ended, outputs)
+            return self._collect(ended, outputs, command)
         except ray.exceptions.RayError as error:
             raise Unavailable(f"a machine of the run has failed: {error}") from error
         finally:
@@ -124,6 +163,10 @@ class Job:
             if (left := deadline - time.monotonic()) <= 0:
                 raise Unavailable(state, "see `ray status`. To wait longer, add the option --set=cluster.join_timeout=SECONDS")
             _say(f"{state}; waiting up to {left:.0f} s for free or new nodes, see `ray status`")
+        for state in ray.get(placed):
+            if state.missing:
+                fix = "put it on a shared disk, or into the current folder, where .gitignore and .rayignore must not name it"
+                raise InvalidArgument(f"Ray's node {state.node[:8]} lacks {state.missing[0]}", fix, "--on ray")
         return machines[questions.index(placed[0])]
 
     def _watch(self, machines: list[Any], first: Any, options: list[str]) -> dict[Any, _State]:
@@ -168,7 +211,7 @@ class Job:
             self.reports.append(report)
         return state
 
-    def _collect(self, ended: dict[Any, _State], outputs: str) -> _State:
+    def _collect(self, ended: dict[Any, _State], outputs: str, command: Command) -> _State:
         """The machine that led last has the model. The main worker's machine has the script's files."""
         witnesses = [machine for machine, state in ended.items() if state.has_summary or state.exit_code]
         if not witnesses:
@@ -177,7 +220,9 @@ class Job:
         last = ended[leader]
         if last.has_summary:
             self._copy(leader, last.folder, self.path)
-        if main := next((machine for machine, state in ended.items() if state.rank == last.main_rank), None):
+        if command.name == "train":  # A C++ model has no main worker, and the leader runs its evaluator.
+            self._copy(leader, last.working_dir, outputs)
+        elif main := next((machine for machine, state in ended.items() if state.rank == last.main_rank), None):
             self._copy(main, ended[main].working_dir, outputs)
             self._copy_outside(main, ended[main])
         elif not last.exit_code:
@@ -231,6 +276,7 @@ class _State:
     """An actor answers `poll` with this."""
 
     node: str
+    missing: list[str]  # Inputs of the command that this machine lacks.
     is_in_run: bool  # Whether it has begun the run, or the run has admitted it.
     joins: str | None  # Token that it was told to join with.
     token: str | None  # Token for joining through this machine.
@@ -251,16 +297,19 @@ class _Machine:
 
     _process: subprocess.Popen[bytes] | None = None  # Ray also finalises an object that it has never initialised.
 
-    def __init__(self, script: Sequence[str], files: Mapping[str, str], run: str) -> None:
-        self._script = script
+    def __init__(self, command: Command, run: str) -> None:
+        self._command = command
         self._run = run
         self._cluster = os.path.basename(run)
         self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
         if ray.get_runtime_context().runtime_env.get("working_dir"):
             shutil.copytree(".", self._home, dirs_exist_ok=True)
             self._home.chmod(0o700)
-        for name, text in files.items():
+        for name, text in command.files.items():
             (self._home / name).write_text(text)
+        for name in command.programs:
+            if not os.path.isabs(name) and (self._home / name).exists():
+                (self._home / name).chmod(0o700)  # Ray's upload drops the permissions.
         self._inputs = {path: path.stat().st_mtime_ns for path in self._home.rglob("*")}
         # This folder holds the run's folder and the reports. On a shared disk, the run's checkpoints outlast all machines.
         shared = run if os.path.isabs(run) and os.access(run, os.W_OK) else None
@@ -274,7 +323,7 @@ class _Machine:
     def run(self, options: list[str]) -> _State:
         address = _own_host()
         page = [] if any(option.startswith("--page") for option in options) else ["--page=off"]  # It would listen on this node's loopback.
-        self._start(["run", f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}")
+        self._start([self._command.name, f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}")
         return self.poll()
 
     def join(self, token: str) -> None:
@@ -294,6 +343,7 @@ class _Machine:
         last_map = json.loads((folder / "map.json").read_text()) if exit_code is not None and (folder / "map.json").exists() else {}
         return _State(
             node=str(ray.get_runtime_context().get_node_id()),
+            missing=[path for path in self._command.inputs if not os.path.exists(self._home / path)],
             is_in_run=self._process is not None and (self._joins is None or folder.exists()),
             joins=self._joins,
             token=self._token(),
@@ -336,15 +386,14 @@ class _Machine:
     def _for_the_driver(self, output: str) -> str:
         """The summary must name the model's place in the storage, because the driver deletes this machine's folder."""
         folder = str(self._own / (self._own / "latest").resolve().name)
-        return re.sub(
-            r"paceline: (model:|no steps were left).*", lambda line: line[0].replace(folder, self._run), _NOT_SHOWN.sub("", output)
-        )
+        output = _NOT_SHOWN.sub("", output)
+        return _RESULT.sub(lambda line: line[0].replace(folder, self._run).replace(f"{self._home}/", "./"), output)
 
     def _start(self, words: list[str], token: str) -> None:
         """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
         with (self._own / "stdout").open("ab") as output, (self._own / "stderr").open("ab") as errors:
             self._process = subprocess.Popen(
-                [environment.program(), *words, "-np", "1", f"--set=run.dir={self._own}", *self._script],
+                [environment.program(), *words, "-np", "1", f"--set=run.dir={self._own}", *self._command.words],
                 cwd=self._home,
                 env=environment.variables(PACELINE_JOIN=token, PACELINE_CLUSTER=self._cluster, **{REPORTS_VARIABLE: str(self._own)}),
                 stdin=subprocess.DEVNULL,

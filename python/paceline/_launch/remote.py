@@ -1,4 +1,4 @@
-"""`paceline run --on`, `doctor --on` and `fetch` hand their command line to this module, as JSON."""
+"""`paceline run --on`, `train --on`, `doctor --on` and `fetch` hand their command line to this module, as JSON."""
 
 import importlib.util
 import json
@@ -9,10 +9,11 @@ import sys
 import tempfile
 from typing import Any
 
+from paceline._launch.training import Training
 from paceline.errors import Error, InvalidArgument
 
 
-def on_ray(workers: int | None, runs: str, resume: str, script: list[str], options: list[str]) -> int:
+def on_ray(workers: int | None, runs: str, resume: str, script: list[str], options: list[str], training: Training | None = None) -> int:
     """Returns the exit code. `options` are all options except --on. `workers` and `resume` repeat two of them."""
     if workers == 0:
         raise InvalidArgument("nobody trains with 0 workers", "take 1 or more", "-np")
@@ -20,12 +21,16 @@ def on_ray(workers: int | None, runs: str, resume: str, script: list[str], optio
         raise InvalidArgument("Ray's nodes do not see this machine's runs", "give the run's absolute path on a shared disk", "--resume")
     if not all(map(importlib.util.find_spec, ["ray", "pyarrow"])):
         raise InvalidArgument(f"{sys.executable} lacks Ray or pyarrow", "type: pip install 'ray[train]'", "--on")
-    from paceline._launch.ray_cluster import run_command
+    from paceline._launch.ray_cluster import run_command, train_command
 
+    if training:
+        return train_command(training, options, runs)
     return run_command(script, options, workers or 0, runs)
 
 
 def main(command: str, request: dict[str, Any], script: str = "", *options: str) -> int:
+    if "training" in request:
+        request["training"] = Training(**request["training"], program=shlex.split(script))
     if command == "ray":
         return on_ray(**request, script=shlex.split(script), options=list(options))
     if not all(map(importlib.util.find_spec, ["pathspec", "tomli"])):

@@ -19,6 +19,7 @@ import threading
 import zipfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from paceline._launch.ssh import packages, scripts
 from paceline._launch.ssh.checks import Checks
@@ -28,6 +29,15 @@ from paceline.errors import InvalidArgument
 
 _BUILD_SECONDS = 3 * 3600  # PyTorch for CUDA has several GB, and the host's link may be slow.
 _COMPILER = "ziglang==0.17.1"  # A C compiler that needs no root.
+_PROGRAM = "paceline/bin/paceline"
+
+
+class _System(NamedTuple):
+    processor: str
+    glibc: str
+    driver: str
+    path: str  # The host's PATH.
+    present: set[str]  # Complete entries of its cache.
 
 
 class Environment:
@@ -48,18 +58,10 @@ class Environment:
 
         `folder` is the host's copy of the working folder, and `passed` has the variables of --env.
         """
-        root = f"{host.cache}/envs"
-        processor, glibc, driver, path, *names = host.run(scripts.ENVIRONMENT, "describe_host", root).split("\0")
-        present = {f"{root}/{name}" for name in names}
-        fitting = [files for name, files in self._wheels.items() if _fits(name, processor, glibc)]
-        way_out = f"type `make dist ARCH={processor}` in Paceline's sources, and name that wheel with --remote-wheel"
-        if not fitting and processor != platform.machine():
-            raise HostError(f"its processor is {processor}, and this Paceline is for {platform.machine()}; {way_out}")
-        entries = [self._place(host, "paceline", fitting[0] if fitting else self._paceline, present)]
-        program = f"{entries[0]}/paceline/bin/paceline"
-        failure = f"this Paceline does not run on its system, which has glibc {glibc}; {way_out}"
-        host.run(scripts.ENVIRONMENT, "check_paceline", entries[0], program, failure)
-
+        system = _describe(host)
+        processor, glibc, driver, path, present = system
+        entries = [self._place_paceline(host, system)]
+        program = f"{entries[0]}/{_PROGRAM}"
         paths = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(":") if entry]
         modules: list[str] = []
         if named := host.settings.python or self._remote_python:
@@ -90,6 +92,27 @@ class Environment:
         variables |= checks.prepare_gpus(lambda: self._install_compiler(host, python, processor, present))
         checks.try_imports(modules)
         return ["env", *(f"{name}={value}" for name, value in variables.items()), program]
+
+    def install_programs(self, host: Host) -> list[str]:
+        """Works like `install`, but leaves out Python and its packages."""
+        return [f"{self._place_paceline(host, _describe(host))}/{_PROGRAM}"]
+
+    def place_input(self, host: Host, files: Mapping[str, Path]) -> str:
+        """Returns a folder on the host that has these files."""
+        entry = self._place(host, "input", dict(files), _describe(host).present, is_data=True)
+        host.run('touch -c "$1"', entry)
+        return entry
+
+    def _place_paceline(self, host: Host, system: _System) -> str:
+        processor, glibc = system.processor, system.glibc
+        fitting = [files for name, files in self._wheels.items() if _fits(name, processor, glibc)]
+        way_out = f"type `make dist ARCH={processor}` in Paceline's sources, and name that wheel with --remote-wheel"
+        if not fitting and processor != platform.machine():
+            raise HostError(f"its processor is {processor}, and this Paceline is for {platform.machine()}; {way_out}")
+        entry = self._place(host, "paceline", fitting[0] if fitting else self._paceline, system.present)
+        failure = f"this Paceline does not run on its system, which has glibc {glibc}; {way_out}"
+        host.run(scripts.ENVIRONMENT, "check_paceline", entry, f"{entry}/{_PROGRAM}", failure)
+        return entry
 
     def _build(self, host: Host, own: packages.Packages, processor: str, system: str, present: set[str]) -> str:
         """Returns a virtual environment with the pinned packages. `system` names the host's glibc and driver."""
@@ -179,6 +202,12 @@ class Environment:
         if done.returncode:
             raise HostError(f"{done.stderr}this machine cannot download uv for {processor}; use --remote-python")
         return Path(target, "bin/uv")
+
+
+def _describe(host: Host) -> _System:
+    root = f"{host.cache}/envs"
+    processor, glibc, driver, path, *names = host.run(scripts.ENVIRONMENT, "describe_host", root).split("\0")
+    return _System(processor, glibc, driver, path, {f"{root}/{name}" for name in names})
 
 
 def _fits(wheel: str, processor: str, glibc: str) -> bool:

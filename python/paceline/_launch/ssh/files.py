@@ -12,7 +12,7 @@ import re
 import socket
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import pathspec
@@ -22,7 +22,7 @@ from paceline._launch.ssh import terminal
 from paceline._launch.ssh.host import timestamp
 from paceline.errors import InvalidArgument
 
-_LARGE_BYTES = 2 * 10**9
+LARGE_BYTES = 2 * 10**9
 _SECRETS = ["owner.key", "join-token", "action-token", "hosts.toml", "kaggle.json", "*.p12", "*.pfx", "*.ppk"]
 _DEFAULTS = pathspec.GitIgnoreSpec.from_lines([".*", "__pycache__/", "/runs/", *_SECRETS])
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----(\s|\\n)+\w")
@@ -66,10 +66,21 @@ class Files:
 
     def without(self, places: Iterable[str]) -> Files:
         """Leaves out these names, and all below them."""
-        rest, prefixes = copy.copy(self), tuple(f"{place}/" for place in places)
-        rest.sizes = {name: size for name, size in self.sizes.items() if not f"{name}/".startswith(prefixes)}
+        prefixes = tuple(f"{place}/" for place in places)
+        return self._filtered(lambda name: not f"{name}/".startswith(prefixes))
+
+    def only(self, places: Iterable[str]) -> Files:
+        """Keeps only these names, and all below them."""
+        prefixes = tuple(f"{place}/" for place in places)
+        rest = self._filtered(lambda name: f"{name}/".startswith(prefixes))
+        rest._left = {name: reason if name.startswith(prefixes) else "" for name, reason in self._left.items()}
+        return rest
+
+    def _filtered(self, keeps: Callable[[str], bool]) -> Files:
+        rest = copy.copy(self)
+        rest.sizes = {name: size for name, size in self.sizes.items() if keeps(name)}
         rest.stamps = {name: self.stamps[name] for name in rest.sizes}
-        rest.folders = [name for name in self.folders if not f"{name}/".startswith(prefixes)]
+        rest.folders = list(filter(keeps, self.folders))
         return rest
 
     def of_package(self) -> list[str]:
@@ -96,7 +107,7 @@ class Files:
             lines = [f"\n  {terminal.some(part)} ({terminal.size(sum(self.sizes[name] for name in part))})" for part in _by_folder(ignored)]
             reason = f"cannot tell which files git ignores ({failure}), so these" if failure else "git ignores these files, so they"
             terminal.say(f"{reason} may hold secrets:{''.join(lines)}")
-        if (ignored or growth > _LARGE_BYTES) and not is_allowed:
+        if (ignored or growth > LARGE_BYTES) and not is_allowed:
             question = f"send {'them, and in all ' if ignored else ''}{terminal.size(growth)} to {', '.join(hosts)}"
             if sys.stdin.isatty():
                 print(f"paceline: {question}? [y/N] ", end="", file=sys.stderr, flush=True)

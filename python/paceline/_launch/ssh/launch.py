@@ -1,4 +1,4 @@
-"""`paceline run --on HOSTS` starts the run on this machine at once, and a Member for each host."""
+"""`--on HOSTS` starts the run on this machine at once, and a Member for each host."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ from paceline._launch.ssh.environment import Environment
 from paceline._launch.ssh.fetch import RECORD, warn_of_left_files
 from paceline._launch.ssh.files import Files
 from paceline._launch.ssh.host import Host, log_in
+from paceline._launch.ssh.inputs import Inputs
 from paceline._launch.ssh.member import Ending, Member, Remains, Run
 from paceline._launch.ssh.settings import VARIABLE, read_hosts
 from paceline._launch.ssh.workspace import has_main_worker, is_main_host
+from paceline._launch.training import Training
 from paceline.errors import InvalidArgument
 
 _MINORITY_SECONDS = 300  # Hosts that cannot go on without the first machine then save and end.
@@ -46,6 +48,7 @@ class Request:
     env: list[str]
     hf_cache: list[str]
     yes: bool
+    training: Training | None = None  # Replacement for the script under `paceline train`.
 
 
 def launch(request: Request, scratch: Path) -> int:
@@ -60,6 +63,10 @@ def launch(request: Request, scratch: Path) -> int:
     files = Files(Path.cwd(), Path(request.runs))
     if request.on.endswith(".toml"):  # It may hold one host's secrets.
         files = files.without([os.path.relpath(request.on), os.path.relpath(os.path.realpath(request.on))])
+    inputs = Inputs(request.training) if request.training else None
+    if inputs:
+        files = inputs.select(files)
+        inputs.check(files, hosts, request.yes)
     packages = Environment(request.remote_python, request.remote_wheel, scratch, request.hf_cache)
     files.confirm({host.name: host.settings.data for host in hosts}, request.yes)
     log_in(hosts)
@@ -78,12 +85,13 @@ def launch(request: Request, scratch: Path) -> int:
         name=folder.name,
         addresses=[key.partition("/")[0] for key in keys],
         token=lambda: token_for_hosts(folder, keys[0].partition("/")[2]),
-        script=_with_relative_script(request.script, files.root),
+        script=[] if inputs else _with_relative_script(request.script, files.root),
         variables={name: os.environ[name] for name in request.env},
         files=files,
         environment=packages,
         routes=dict.fromkeys(names, ""),
         has_own_worker=tomli.loads((folder / "config.toml").read_text())["cluster"]["workers"] > 0,
+        inputs=inputs,
     )
     log_file = folder / "logs/ssh.log"
     for host in hosts:
@@ -136,7 +144,10 @@ def token_for_hosts(folder: Path, first: str) -> str:
 def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
     """The run gets this process's signals, and dies with it. It counts a Ctrl+C once if it arrives twice."""
     defaults = [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", f"--set=cluster.rejoin_timeout={_REJOIN_SECONDS}"]
-    words = ["run", *defaults, *request.options, *request.script]
+    if request.training:
+        words = ["train", *defaults, *request.options, *request.training.words()]
+    else:
+        words = ["run", *defaults, *request.options, *request.script]
     prctl = ctypes.CDLL(None).prctl
     first = subprocess.Popen(
         [environment.program(), *words],

@@ -17,6 +17,7 @@ from paceline._launch.ssh.environment import Environment
 from paceline._launch.ssh.fetch import fetch_from, warn_of_unknown_files
 from paceline._launch.ssh.files import Files
 from paceline._launch.ssh.host import UNKNOWN_NAME, Host, HostError, Refused, Unreachable
+from paceline._launch.ssh.inputs import Inputs
 from paceline._launch.ssh.output import Output
 from paceline._launch.ssh.workspace import Workspace
 
@@ -40,6 +41,7 @@ class Run:
     routes: dict[str, str]  # What each host's first try has found: direct, tunnel or down. Only its Member writes it.
     over: threading.Event = dataclasses.field(default_factory=threading.Event)
     has_own_worker: bool = True  # Whether the first machine runs the script too.
+    inputs: Inputs | None = None  # Replacement for the script under `paceline train`.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -218,7 +220,12 @@ class Member:
 
     def _join(self, workspace: Workspace) -> None:
         run = self._run
-        paceline = run.environment.install(self._host, workspace.folder, run.variables)
+        if run.inputs:
+            paceline = run.environment.install_programs(self._host)
+            words = run.inputs.send(self._host, run.environment, workspace.folder, run.variables)
+        else:
+            paceline = run.environment.install(self._host, workspace.folder, run.variables)
+            words = run.script
         # All machines must reach a machine that listens, and a tunnel leads only to the first one.
         due = time.monotonic() + 20
         while self._direct and not all(run.routes.values()) and time.monotonic() < due:
@@ -227,11 +234,11 @@ class Member:
         if listens and not self._direct:
             raise HostError("it needs a tunnel, and the others have begun with direct links; stop the run, and add --resume latest")
         address = self._direct or f"127.0.0.1:{self._port}"
-        free_gpus, choice = probes.choose_gpus(self._host, run.variables)
+        free_gpus, choice = ({}, "") if run.inputs else probes.choose_gpus(self._host, run.variables)
         if free_gpus:
             self._host.say(f"takes {choice}")
         variables = {"PYTHONUNBUFFERED": "1"} | run.variables | self._host.settings.env | free_gpus | {"PACELINE_NAME": self._host.name}
-        script = [*run.script, *self._host.settings.arguments]
+        script = [*words, *self._host.settings.arguments]
         with self._starting:
             if run.over.is_set():
                 raise HostError("the run has ended")

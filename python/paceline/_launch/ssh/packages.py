@@ -94,7 +94,8 @@ class Packages:
 def paceline() -> Files:
     """Returns this very Paceline in the layout of its wheel, also if it runs from a build tree."""
     package = Path(__file__).parents[2]
-    files: Files = {"paceline/bin/paceline": Path(program())}
+    programs = [Path(program()), Path(f"{program()}-eigen-worker")]
+    files: Files = {f"paceline/bin/{path.name}": path for path in programs if path.exists()}
     for folder in [package, *package.parent.glob("paceline.libs"), *package.parent.glob("paceline-*.dist-info/licenses")]:
         files |= {str(path.relative_to(folder.parent)): path for path in folder.rglob("*") if path.is_file()}
     return {name: path for name, path in files.items() if "/." not in name and "/__pycache__/" not in name}

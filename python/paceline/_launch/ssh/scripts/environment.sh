@@ -30,6 +30,12 @@ check_paceline() {
   "$2" --version || { echo "$3" >&2; exit 1; }
 }
 
+# list_missing_libraries FOLDER PROGRAM: prints the shared libraries that the program lacks when it starts in that folder.
+list_missing_libraries() {
+  cd "$1"
+  LC_ALL=C ldd "$2" 2>/dev/null | sed -n 's/ => not found//p' || true
+}
+
 # install_compiler ENTRY UV PYTHON PIN: creates ENTRY/cc. Zig's wheel has Clang, a linker and the headers of glibc.
 # Unequal hosts may share Triton's cache, so the code must suit every processor.
 install_compiler() {

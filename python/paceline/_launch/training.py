@@ -1,0 +1,40 @@
+"""What the launchers need to know about `paceline train`. A machine takes no path from the run, so each one gets its own."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+
+@dataclasses.dataclass(frozen=True)
+class Training:
+    """A C++ model's command line and settings, from paceline/cli/cmd_run_on.cc. Each path may be empty."""
+
+    config: str
+    data: str
+    program: list[str]  # The user's worker program and its arguments. Empty for a built-in model.
+    workers: int
+    servers: int
+    report: str
+    prints_json: bool
+
+    def inputs(self) -> list[str]:
+        """Returns the files and folders that each machine needs, as portable paths."""
+        return [portable(path) for path in [self.data, *self.program[:1]] if path]
+
+    def words(self, locate: Callable[[str], str] = str) -> list[str]:
+        """Returns the last words of `paceline train` or `join` on a machine. `locate` gives that machine's path of an input."""
+        words = [f"--set=cluster.servers={self.servers}"]  # A machine that joins must allow a large number.
+        if self.data:
+            words.append(f"--data={locate(portable(self.data))}")
+        if self.program:
+            words += ["--", os.path.join(".", locate(portable(self.program[0]))), *self.program[1:]]
+        return words
+
+
+def portable(path: str) -> str:
+    """Returns a relative path inside the working folder, which has another place on each machine, and an absolute path outside."""
+    absolute = Path(path).resolve() if ".." in Path(path).parts else Path(path).absolute()
+    return str(absolute.relative_to(Path.cwd()) if absolute.is_relative_to(Path.cwd()) else absolute)
