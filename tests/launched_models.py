@@ -13,7 +13,7 @@ train = {{ samples = {SAMPLES}, batch_size = 8, evaluate = false }}
 sync.policy = "bsp"
 cluster = {{ workers = 2, servers = 1, lost_after = 6, step_floor_ms = [1, 1] }}
 """
-# It fails without its argument and its data. tests/e2e/quick_worker.cc explains the file `hold`.
+# It fails without its data. tests/e2e/quick_worker.cc explains the file `hold`.
 WORKER = f"""#!/bin/sh -e
 test -e "$(sed -n 's/^path = "\\(.*\\)"/\\1/p' "$1/config.toml")"
 exec {BIN}/quick_worker "$@"

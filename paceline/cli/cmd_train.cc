@@ -120,7 +120,10 @@ Result<launch::Hosting> plan_training(launch::TrainArgs args, const launch::Sess
     const bool needs_run = args.config.empty() && !args.resume.empty() && args.resume != "auto";
     if (!loaded && !(needs_run && scheduler->name == "torchrun")) return fail(loaded.error());
     if (loaded) spec = *loaded;
-    if (loaded) std::ranges::copy(settings_to_meet(*loaded), std::back_inserter(args.set));
+  }
+  if (spec) {
+    if (launch::names_key(args, "cluster.workers")) args.workers = spec->cluster.workers;
+    std::ranges::copy(settings_to_meet(*spec), std::back_inserter(args.set));
   }
   auto hosting =
       launch::plan_start(args, *scheduler, std::bind_front(model_workload, spec), session);

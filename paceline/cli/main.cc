@@ -57,7 +57,7 @@ void add_group(std::vector<Option>& options, const char* heading, std::vector<Op
 std::vector<Option> config_options(launch::ConfigArgs& args) {
   return {
       {"CONFIG", "The run's configuration, a TOML file", &args.config},
- program_option(args),
+      program_option(args),
       data_option(args),
       {"--sync POLICY", "A policy from `paceline list policies`, such as dssp (elastic_bsp:15)",
        &args.sync},

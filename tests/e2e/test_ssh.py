@@ -127,7 +127,7 @@ def test_train_sends_its_program_and_its_data_and_installs_no_python(project, tm
     train = launched_models.command(project, "--on", "box", "--min-machines", "2", "--open=127.0.0.1:0", data="../rows")
     (project / ".pacelineignore").write_text("worker")
     done = subprocess.run(train, cwd=project, capture_output=True, text=True, timeout=DEADLINE)
-    assert done.returncode == 2 and "the hosts need worker" in done.stderr and not (project / "runs").exists()
+    assert json.loads(done.stdout)["error"]["what"] == "the hosts need worker" and not (project / "runs").exists()
     (project / ".pacelineignore").unlink()
     launched_models.check(subprocess.check_output(train, cwd=project, timeout=DEADLINE), workers=4)
     assert {path.name.split("-")[0] for path in tmp_path.glob("the home/.cache/paceline/envs/*")} == {"paceline", "input"}

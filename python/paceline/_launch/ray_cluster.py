@@ -96,7 +96,9 @@ def _connect(runs: str) -> None:
         raise InvalidArgument(str(error), "check RAY_ADDRESS, and list large files in .rayignore", "--on ray") from error
 
 
-def _run_job(command: Command, options: Sequence[str], workers: int, resources: Mapping[str, float], runs: str) -> tuple[int, pathlib.Path | None]:
+def _run_job(
+    command: Command, options: Sequence[str], workers: int, resources: Mapping[str, float], runs: str
+) -> tuple[int, pathlib.Path | None]:
     """Returns the exit code, and the run's folder if it has a summary."""
     job = Job(pyarrow.fs.LocalFileSystem(), os.path.abspath(runs))
     for number in (signal.SIGINT, signal.SIGTERM):

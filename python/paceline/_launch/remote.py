@@ -45,11 +45,20 @@ def main(command: str, request: dict[str, Any], script: str = "", *options: str)
         return launch.launch(launch.Request(**request, script=shlex.split(script), options=list(options)), pathlib.Path(scratch))
 
 
+def _report(error: Error | OSError, prints_json: bool) -> int:
+    """Prints the error as the program would, and returns the exit code."""
+    code = 2 if isinstance(error, InvalidArgument) else 4 if isinstance(error, ConnectionError) else 5
+    print(f"paceline: {error}", file=sys.stderr)
+    if prints_json:
+        where, what, fix = (error.where, error.what, error.fix) if isinstance(error, Error) else ("", str(error), "")
+        print(json.dumps({"error": {"code": code, "where": where, "what": what, "fix": fix}}))
+    return code
+
+
 if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1], json.loads(sys.argv[2]), *sys.argv[3:]))
     except (Error, OSError) as error:
-        print(f"paceline: {error}", file=sys.stderr)
-        sys.exit(2 if isinstance(error, InvalidArgument) else 4 if isinstance(error, ConnectionError) else 5)
+        sys.exit(_report(error, json.loads(sys.argv[2]).get("training", {}).get("prints_json", False)))
     except KeyboardInterrupt:
         sys.exit(130)
