@@ -124,13 +124,12 @@ def test_train_under_open_mpi_stops_and_resumes_its_job(tmp_path):
         decisions = tmp_path / "mine/latest/decisions.jsonl"
         wait_for("some steps", lambda: first.poll() or (decisions.exists() and decisions.read_text().count("pushed") > 4))
         first.terminate()
-        assert f"--data '{tmp_path}/my data' -- {tmp_path}/worker 'an argument'" in first.communicate(timeout=DEADLINE)[1]
+        assert f"--data '{tmp_path}/my data' -- {tmp_path}/./worker 'an argument'" in first.communicate(timeout=DEADLINE)[1]
     (tmp_path / "hold").unlink()
     mpirun = ["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3"]
     done = subprocess.run([*mpirun, *train], cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
     assert done.returncode == 0 and "the job goes on from" in done.stderr, done.stderr
     launched_models.check(done.stdout, workers=3)
-    assert subprocess.run([*train, "more"], cwd=tmp_path, timeout=DEADLINE).returncode == 2, "another training must not pass for finished"
 
 
 @pytest.mark.full
@@ -249,7 +248,9 @@ def test_train_forms_one_run_under_slurm_and_loses_its_first_node(tmp_path, slur
         launched_models.check(job.communicate(timeout=DEADLINE)[0], workers=3)
     finally:
         job.terminate()
-    assert any(tmp_path.glob("runs/jobs/slurm-*/*.done"))
+    assert any(tmp_path.glob("runs/jobs/slurm-1/*.done"))
+    other = subprocess.run([*train, "more"], cwd=tmp_path, env=environment(SLURM_JOB_ID="1"), timeout=DEADLINE)
+    assert other.returncode == 2, "another training must not pass for finished"
 
 
 @pytest.mark.full
