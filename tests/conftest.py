@@ -125,7 +125,7 @@ def start_script(script, *words, options=(), cwd=None, command="run", **environm
 
 def commands_in(help_text):
     """The commands that `paceline --help` describes or names, in its order."""
-    found = re.findall(r"^  (\w+)  |^[A-Z][\w -]+: +(.+)", help_text, re.M)
+    found = re.findall(r"^  (\w+)  |^[A-Z][\w +-]+: +(.+)", help_text, re.M)
     return [name for one, several in found for name in (one or several).split(", ")]
 
 
