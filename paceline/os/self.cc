@@ -70,6 +70,11 @@ void replace_process(std::vector<std::string> words) {
   execv(arguments.front(), arguments.data());
 }
 
+void lower_priority() {
+  constexpr int kNiceness = 7;
+  (void)!nice(kNiceness);
+}
+
 void ignore_broken_pipes() { std::signal(SIGPIPE, SIG_IGN); }
 
 void ignore_termination() {

@@ -16,6 +16,7 @@ unsigned user_id();
 char** environment();  // "NAME=VALUE" entries, ending with null.
 // Returns only after a failure, which sets errno. The first word is the program's path.
 void replace_process(std::vector<std::string> words);
+void lower_priority();  // Applies to this thread, and to the threads that it starts later.
 
 // ---- signals
 

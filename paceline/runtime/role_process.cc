@@ -15,6 +15,7 @@
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/lockstep/replica.h"
 #include "paceline/os/machine.h"
+#include "paceline/os/self.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/parameter_server/push/model_trainer.h"
@@ -425,6 +426,9 @@ int run_evaluator(
   return as_process({kEvaluator, folder}, [&](RunProcess& process) -> Result<int> {
     auto evaluation = make(process.config());
     if (!evaluation) return fail(evaluation.error());
+    // The evaluator yields to the workers, but only after it has loaded its data. Otherwise it
+    // would be ready long after them, and miss the first evaluations.
+    os::lower_priority();
     process.make_driver({.evaluation = evaluation->get()});
     core::ps::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
                                    .process_id = draw_process_id(),

@@ -13,8 +13,6 @@
 namespace paceline::runtime {
 namespace {
 
-constexpr int kNicer = 7;  // The evaluator runs at a lower priority than the workers.
-
 constexpr std::string_view kHelp =
     "RUN_FOLDER --index N     a worker of that run\n"
     "RUN_FOLDER --evaluate    its evaluator\n"
@@ -28,7 +26,6 @@ int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
   const std::vector<std::string> words(argv + 1, argv + argc);
   const bool has_folder = !words.empty() && !words[0].empty() && !words[0].starts_with("--");
   if (has_folder && words.size() == 2 && words[1] == "--evaluate") {
-    (void)!nice(kNicer);
     return run_evaluator(words[0], program.make_evaluation);
   }
   if (has_folder && words.size() == 3 && words[1] == "--index") {
