@@ -46,10 +46,11 @@ struct DoctorArgs {
   bool json = false;
 };
 struct DemoArgs {
-  std::string data;               // A folder, or "generated".
-  std::uint32_t images = 25'600;  // 200 batches
+  bool pytorch = false;
+  std::string data;  // A folder, or "generated".
+  std::optional<std::uint32_t> images;
   std::uint32_t epochs = 1;
-  std::uint32_t step_floor_ms = 100;
+  std::optional<std::uint32_t> step_floor_ms;
   bool json = false;
 };
 struct ReportArgs : RunsArgs {

@@ -316,14 +316,16 @@ int main(int argc, char** argv) {
        join_options(join, argc > 2 ? argv[2] : ""), [&] { return cmd_join(join); }, Group::Train},
       {"demo",
        "paceline demo",
-       "Compares one worker with four unequal workers on this machine. It trains a small network "
-       "four times, and imitates the workers' speeds. It needs PyTorch and about two minutes.",
-       {{"--data DIR",
+       "Compares the policies and a gradient code on this machine. Four workers with emulated "
+       "speeds train a small C++ model under BSP, SSP, DynamicSSP, ElasticBSP, and a low-rank code "
+       "with faults. It takes less than a minute.",
+       {{"--pytorch", "Trains a PyTorch script instead, in about two minutes", &demo.pytorch},
+        {"--data DIR",
          "Folder of Fashion-MNIST, or generated (Debian's package if installed, else generated)",
          &demo.data},
-        {"--images N", "Number of training images (25600)", &demo.images},
-        {"--epochs N", "Passes over these images (1)", &demo.epochs},
-        {"--step-floor-ms T", "A whole batch takes at least T ms on a fast worker (100)",
+        {"--images N", "Number of training images (12800; with --pytorch 25600)", &demo.images},
+        {"--epochs N", "Trains N times as long (1)", &demo.epochs},
+        {"--step-floor-ms T", "Minimum time of a batch on a fast worker (20; with --pytorch 100)",
          &demo.step_floor_ms},
         json_option(demo.json)},
        [&] { return cmd_demo(demo); },

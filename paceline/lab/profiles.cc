@@ -51,7 +51,7 @@ constexpr const char* kFiles[] = {
     R"({"name": "uneven4", "doc": "Four unequal ones: 1, 1.1, 1.3 and 2 s.",
         "workers": [{"step": 1, "jitter": 0.05}, {"step": 1.1, "jitter": 0.05},
                     {"step": 1.3, "jitter": 0.05}, {"step": 2, "jitter": 0.05}]})",
-    R"({"name": "demo", "doc": "What `make demo` makes of its machine: three of 60 ms, one of 180 ms.",
+    R"({"name": "demo", "doc": "The workers of examples/demo.toml: three of 60 ms, one of 180 ms.",
         "workers": [{"step": 0.06, "jitter": 0.01, "count": 3}, {"step": 0.18, "jitter": 0.01}]})",
 };
 

@@ -107,6 +107,18 @@ void kill_process(int pid) {
   if (pid > 0) kill(pid, SIGKILL);
 }
 
+void terminate_process(int pid) {
+  if (pid > 0) kill(pid, SIGTERM);
+}
+
+void suspend_process(int pid) {
+  if (pid > 0) kill(pid, SIGSTOP);
+}
+
+void resume_process(int pid) {
+  if (pid > 0) kill(pid, SIGCONT);
+}
+
 int parent_process() { return getppid(); }
 
 }  // namespace paceline::os

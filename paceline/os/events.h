@@ -65,7 +65,10 @@ void without_signals(const std::function<void()>& start);
 // Opens /dev/null for each closed standard stream. Otherwise a pipe or a socket gets its number.
 void fill_standard_streams();
 
-void kill_process(int pid);
+void kill_process(int pid);       // SIGKILL
+void terminate_process(int pid);  // SIGTERM
+void suspend_process(int pid);    // SIGSTOP
+void resume_process(int pid);     // SIGCONT
 int parent_process();
 
 }  // namespace paceline::os

@@ -311,6 +311,14 @@ bool await_stop_signal(Duration timeout) {
   return sigtimedwait(&set, nullptr, &pause) > 0;
 }
 
+bool has_stop_signal() {
+  const sigset_t stops = stop_signals();
+  sigset_t pending;
+  sigpending(&pending);
+  sigandset(&pending, &pending, &stops);
+  return sigisemptyset(&pending) == 0;
+}
+
 // A name server may take minutes to answer, and a child process can be given a deadline. The name
 // of a new container may appear a few seconds late.
 bool can_resolve(const std::string& host) {

@@ -107,6 +107,7 @@ sigset_t stop_signals();
 // Blocks the stop signals, until Signals or await_stop_signal() takes them.
 void block_stop_signals();
 bool await_stop_signal(Duration timeout);
+bool has_stop_signal();  // The signal stays pending.
 
 // Returns false if the name of this host has no address within a few seconds.
 bool can_resolve(const std::string& host);

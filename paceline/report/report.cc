@@ -333,7 +333,7 @@ Json page_data(std::span<const ReportRun> runs) {
     Json entry = run.history.is_object() ? run.history : evaluated;
     for (const auto& [name, curve] : evaluated["curves"].items()) entry["curves"][name] = curve;
     entry["name"] = name_of(run);
-    entry["label"] = labels[i];
+    entry["label"] = run.label.empty() ? labels[i] : run.label;
     entry["stale_seconds"] = nullptr;
     entry["summary"] = run.summary;
     entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);

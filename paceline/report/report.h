@@ -15,6 +15,7 @@ struct ReportRun {
   std::string config_toml;  // Empty if the configuration is unknown.
   Json history = {};        // From History::to_json().
   std::string name = {};    // If empty, the summary names the run.
+  std::string label = {};   // Name in legends. If empty, the policy names the run.
 };
 
 // Reads what the folder has. A file that is missing or damaged counts as empty.

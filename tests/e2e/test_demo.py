@@ -1,24 +1,53 @@
-"""`paceline demo` trains its script in four ways, and prints their table."""
+"""`paceline demo` compares real runs of a C++ model, or with --pytorch of a script."""
 
 import gzip
 import json
+import pathlib
 import re
+import signal
 import subprocess
 import sys
 import venv
 
 import pytest
-from conftest import ENVIRONMENT, ROOT
+from conftest import DEADLINE, ENVIRONMENT, ROOT, processes_of, start_script, wait_for_file
 
 
 @pytest.mark.full
-def test_the_demo_prints_a_row_for_each_way_and_says_what_is_not_real(paceline):
-    demo = paceline("demo", "--data", "generated", "--images", 5120, "--step-floor-ms", 10, env={"PACELINE_PYTHON": sys.executable})
+def test_the_demo_compares_six_runs_and_kills_a_worker(paceline):
+    demo = paceline("demo", "--data", "generated", env={"PATH": ""})
+    assert demo.code == 0, demo.err
+    rows = dict(re.findall(r"^(\w.*?) +[\d.]+ s +[\d.]+x +([\d.]+)% ", demo.out, re.M))
+    assert list(rows) == ["one fast worker", "BSP", "SSP", "DynamicSSP", "ElasticBSP", "low-rank code, faults"]
+    assert min(map(float, rows.values())) > 50  # Guessing gives 10%.
+    text = " ".join(demo.out.split())
+    assert "generated data" in text and "speeds are emulated" in text
+    report = pathlib.Path(demo.out.split()[-1])
+    assert all(f'"label":"{label}"' in report.read_text() for label in rows)
+    coded = json.loads((report.parent / "6/latest/summary.json").read_text())
+    assert coded["bytes"]["saved"] > 0
+    # On a very busy machine the run may end before the demo can kill a worker.
+    assert ("was killed" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
+
+
+def test_ctrl_c_ends_all_processes_of_the_demo(tmp_path):
+    demo = start_script("--data=generated", "--epochs=10000", command="demo", cwd=tmp_path)
+    run = wait_for_file(demo, tmp_path, "runs/demo-1/1/latest/processes.json").resolve().parent
+    assert processes_of(run)
+    demo.send_signal(signal.SIGINT)
+    assert demo.wait(DEADLINE) == 130
+    assert not processes_of(run)
+
+
+@pytest.mark.full
+def test_the_pytorch_demo_prints_a_row_for_each_way(paceline):
+    options = ["--data", "generated", "--images", 5120, "--step-floor-ms", 10]
+    demo = paceline("demo", "--pytorch", *options, env={"PACELINE_PYTHON": sys.executable})
     assert demo.code == 0, demo.err
     rows = dict(re.findall(r"^(\w[\w ]*?) +[\d.]+ s +([\d.]+) % +(?:[\d.]+ of a possible [\d.]+|unknown: .*)$", demo.out, re.M))
     assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default with faults"]
     assert min(map(float, rows.values())) > 15  # Guessing gives 10 %.
-    assert "generated data" in demo.out and "imitates their speeds" in demo.out
+    assert "generated data" in demo.out and "speeds are emulated" in demo.out
 
 
 @pytest.mark.full
@@ -35,7 +64,9 @@ def test_the_script_learns_from_files(tmp_path, data):
 def test_the_demo_names_what_is_missing(paceline, tmp_path):
     venv.create(tmp_path / "empty", symlinks=True)
     without_torch = {"PACELINE_PYTHON": str(tmp_path / "empty/bin/python")}
-    done = paceline("demo", env=without_torch)
+    done = paceline("demo", "--pytorch", env=without_torch)
     assert done.code == 5 and "pip install torch" in done.err and "Traceback" not in done.err
-    done = paceline("demo", "--data", tmp_path, env=without_torch)
+    done = paceline("demo", "--pytorch", "--data", tmp_path, env=without_torch)
     assert done.code == 2 and "has no train-images" in done.err
+    done = paceline("demo", "--data", tmp_path)
+    assert done.code == 3 and "train-images" in done.err

@@ -45,6 +45,7 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
         (["code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000], "ye_abbe"),
         (["sim", "--train", "fashion_mnist", "--set", "train.epochs=0.1", "--report", "theses.html"], "accuracy"),
         (["train", *demo], "accuracy"),
+        (["demo", "--data", "generated", "--images", 256], "DynamicSSP"),
     ]:
         assert expected in run(paceline, *words, cwd=tmp_path, env=bare)
     assert run(tmp_path / "venv/bin/python", "-c", LABORATORY, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"

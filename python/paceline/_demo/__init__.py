@@ -1,1 +1,1 @@
-"""`paceline demo`: `__main__.py` trains the script `train.py` in four ways, and compares them."""
+"""`paceline demo --pytorch`: `__main__.py` trains the script `train.py` in four ways, and compares them."""

@@ -63,8 +63,6 @@ _WAYS = [
 
 
 def main(request: Request) -> None:
-    if min(request.images, request.epochs) == 0:
-        raise InvalidArgument("the demo would train nothing", "give 1 or more", "--epochs" if request.images else "--images")
     data = _find_data(request.data)
     if not importlib.util.find_spec("torch"):
         raise NotFound(f"the demo needs PyTorch, and {sys.executable} lacks it", "activate your environment, or type: pip install torch")
@@ -103,7 +101,7 @@ def _conditions(request: Request, data: Path | None) -> str:
     fast, slow = request.step_floor_ms, request.step_floor_ms * max(_UNEQUAL)
     source = "Fashion-MNIST" if data else "generated data. `apt-get install dataset-fashion-mnist` installs real images"
     return (
-        "All workers run on this machine, and the demo imitates their speeds with pauses.\n"
+        "All workers run on this machine, and their speeds are emulated.\n"
         f"A whole batch takes at least {fast} ms on three workers, and {slow} ms on the fourth.\n"
         f"So the four workers are together {_TOTAL_SPEED:.1f} times as fast as the fastest one.\n"
         f"A small network learns {source}."

@@ -1,4 +1,4 @@
-"""`paceline demo` trains this script four times: a small network learns Fashion-MNIST, or generated data.
+"""`paceline demo --pytorch` trains this script four times: a small network learns Fashion-MNIST, or generated data.
 
 The script copies its model now and then. After the training it measures the accuracy of each copy, and
 writes the seconds and the accuracies to a JSON file. So the measurements do not slow the training.

@@ -1,4 +1,4 @@
-"""Starts the scripts of live tests and of the demo sooner. Python imports this file if its folder is in PYTHONPATH.
+"""Starts the scripts of live tests sooner. Python imports this file if its folder is in PYTHONPATH.
 
 A test's script trains for a moment, so most of its time goes to starting and ending PyTorch.
 """

@@ -1,0 +1,118 @@
+#include "paceline/cli/demo_run.h"
+
+#include <algorithm>
+#include <cstdio>
+#include <optional>
+
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/os/events.h"
+#include "paceline/os/process.h"
+#include "paceline/os/terminal.h"
+#include "paceline/runtime/control.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline::cli {
+namespace {
+
+// A terminal redraws the line. A log gets the same bar, one character after another.
+class ProgressBar {
+ public:
+  explicit ProgressBar(const std::string& title) : title_(cat(title, " [")) {
+    std::fputs(title_.c_str(), stderr);
+  }
+  ~ProgressBar() { std::fputs(is_terminal_ ? "\n" : "]\n", stderr); }
+
+  void show(double progress) {
+    const std::size_t before = filled_;
+    filled_ = std::clamp(static_cast<std::size_t>(progress * kWidth), before, kWidth);
+    const std::string text =
+        is_terminal_ ? cat("\r", title_, std::string(filled_, '#'),
+                           std::string(kWidth - filled_, ' '), "] ", 100 * filled_ / kWidth, "%")
+                     : std::string(filled_ - before, '#');
+    std::fputs(text.c_str(), stderr);
+  }
+
+ private:
+  static constexpr std::size_t kWidth = 25;
+  const std::string title_;
+  const bool is_terminal_ = os::is_terminal(fileno(stderr));
+  std::size_t filled_ = 0;
+};
+
+// Returns null while the run starts or ends.
+std::optional<double> training_progress(const store::RunFolder& run) {
+  const auto status = runtime::read_join_token(run).and_then(runtime::ask_for_status);
+  if (!status || report::text(*status, "phase") != "training") return std::nullopt;
+  return report::number(*status, "progress");
+}
+
+// Returns false if the worker has no process.
+bool inject_fault(const DemoFault& fault, const store::RunFolder& run) {
+  const std::string file = store::read_file(run.path / "processes.json").value_or("");
+  const report::Json listing = parse_json_or_null(file, kLocalJson);
+  for (const report::Json& process : report::list(listing, "processes")) {
+    if (report::text(process, "role") != "worker") continue;
+    if (report::whole_number(process, "rank") != fault.worker) continue;
+    const int pid = report::whole_number<int>(process, "pid");
+    if (os::child_above(pid) == 0) return false;  // Another program may have this pid by now.
+    fault.send(pid);
+    return true;
+  }
+  return false;
+}
+
+// Waits until the command ends, which the run's own timeouts ensure. Returns the injected faults.
+Result<std::vector<std::string>> follow_training(const os::Child& command, const DemoRun& run,
+                                                 const store::RunFolder& folder, ProgressBar& bar) {
+  std::vector<std::string> injected;
+  os::LineReader output(command.out.get());
+  while (!output.closed()) {
+    if (os::has_stop_signal()) {
+      os::terminate_process(command.pid);
+      return fail(Code::Cancelled, "the demo was stopped");
+    }
+    if (const auto progress = training_progress(folder)) {
+      bar.show(*progress);
+      if (injected.size() < run.faults.size()) {
+        const DemoFault& fault = run.faults[injected.size()];
+        if (*progress >= fault.progress && inject_fault(fault, folder)) {
+          injected.push_back(cat("worker ", fault.worker, " was ", fault.verb));
+        }
+      }
+    }
+    os::await_data({command.out.get()}, std::chrono::milliseconds(200));
+    output.read();
+  }
+  return injected;
+}
+
+}  // namespace
+
+Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::path& config,
+                                  const std::filesystem::path& folder, const std::string& title) {
+  os::ProcessSpec spec{
+      .program = os::program_folder() + "/paceline",
+      .arguments = {"train", config.string(), "--set", cat("run.dir=", folder.string())},
+      .log = folder.string() + ".log"};
+  spec.arguments.insert(spec.arguments.end(), run.options.begin(), run.options.end());
+  os::adopt_orphans();
+  const auto command = os::Child::start(spec);
+  if (!command) return fail(command.error());
+
+  ProgressBar bar(title);
+  const auto faults = follow_training(*command, run, {folder / "latest"}, bar);
+  os::end_descendants(std::chrono::seconds(2));
+  if (!faults) return fail(faults.error());
+
+  auto ended = store::find_run(folder, "latest").map(report::read_run);
+  if (!ended || report::text(ended->summary, "exit") != "ok") {
+    return fail(Code::Unavailable, cat("the run '", run.label, "' failed with this output:\n",
+                                       trim(store::read_file(spec.log).value_or(""))));
+  }
+  bar.show(1);
+  ended->label = run.label;
+  return DemoResult{*ended, *faults};
+}
+
+}  // namespace paceline::cli
