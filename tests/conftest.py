@@ -4,6 +4,7 @@ A test may stand still for any time at any line. So it waits only for states tha
 cannot end before it has acted: the run is ENDLESS or HELD.
 """
 
+import collections
 import contextlib
 import fcntl
 import gzip
@@ -400,7 +401,22 @@ def hosts(request):
         yield made
 
 
+@pytest.hookimpl(tryfirst=True)  # The option -m must see the new marks.
 def pytest_collection_modifyitems(config, items):
+    mark_repetitions_as_full(items)
+    deselect_forbidden_hosts(config, items)
+
+
+def mark_repetitions_as_full(items):
+    seen = collections.Counter()
+    for item in items:
+        if item.get_closest_marker("repetitive"):
+            if seen[item.function] % 4 != 0:
+                item.add_marker("full")
+            seen[item.function] += 1
+
+
+def deselect_forbidden_hosts(config, items):
     """Leaves out the tests of several hosts where the system forbids them. In CI they fail instead."""
     if "CI" not in os.environ and not is_permitted():
         config.hook.pytest_deselected(items=[item for item in items if "hosts" in item.fixturenames])

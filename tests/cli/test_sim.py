@@ -122,6 +122,7 @@ def test_the_report_of_a_training_has_its_curves(paceline, tmp_path):
         assert run["summary"]["target_accuracy"] == 0.5
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     "words",
     [

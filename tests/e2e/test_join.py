@@ -56,6 +56,7 @@ def wait_for_batches(run, ranks, count=50):
 # ---- scripts ----
 
 
+@pytest.mark.full
 def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path, *SPLIT, script=SCRIPT, floor=5)
     wait_for_batches(run, [0], 10)

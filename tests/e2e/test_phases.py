@@ -42,6 +42,7 @@ def is_as_alone(folder, weights):
     return all((weights[name] - expected).norm() < 1e-5 * expected.norm() for name, expected in alone.items())
 
 
+@pytest.mark.full
 def test_both_workers_train_all_phases_and_a_later_training_cannot_be_resumed(tmp_path):
     # Without a floor, a step is shorter than a busy host's delays. A worker may then seem too slow for any part, and sit out.
     _, summary, weights = run(tmp_path, "TRIALS = 2" + SCRIPT, *OPTIONS, "--step-floor-ms", 150, "--set", "sync.take_over=false")

@@ -71,6 +71,7 @@ for x in loader:
 """
 
 
+@pytest.mark.full
 def test_a_loss_whose_parts_do_not_add_up_gets_whole_micro_batches(tmp_path):
     _, summary, weights = run(tmp_path, MASKED, "-n", 2, "--step-floor-ms", "40,60", engine=FORCE_SHARING)
     torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
@@ -181,6 +182,7 @@ def with_check(line):
     return SCRIPT.replace("        optimizer.zero_grad()\n", f"        {line}\n        optimizer.zero_grad()\n")
 
 
+@pytest.mark.full
 def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
     script = with_check("if inputs.max() > 3.5 or (paceline.rank() == 1 and paceline.steps() == 30): continue")
     printed, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20, *FORCE_SHARING)

@@ -28,6 +28,7 @@ def assert_as_alone(script, run):
     assert not {"kept_gradients", "guessed_order"} & {kind for _, kind in run.findings}
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("name", sorted((SCRIPTS | MORE).keys() - {"break"}))
 def test_aborts_and_replays_change_nothing(name):
     script = (SCRIPTS | MORE)[name]

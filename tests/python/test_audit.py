@@ -202,6 +202,7 @@ def attention():
     return nn.Sequential(nn.Unflatten(1, (2, 8)), nn.TransformerEncoderLayer(8, 2, 8, batch_first=True), nn.Flatten())
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     ("script", "audit_result"),
     [
@@ -236,6 +237,7 @@ def test_the_result_of_an_audit(script, audit_result):
     assert torch.batch_norm is usual
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     "script",
     [

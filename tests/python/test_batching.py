@@ -33,6 +33,7 @@ CASES = {
 }
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("name", CASES)
 def test_workers_train_what_the_first_script_trains_alone(monkeypatch, name):
     first, changes = CASES[name]

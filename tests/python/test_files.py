@@ -44,6 +44,7 @@ def rotate(files, folder, text, temporary):
     files.save(write, text, folder / text)
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("temporary", ["tmp", "tmp-{}"])
 @pytest.mark.parametrize("shares_slots", [False, True])
 def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, monkeypatch, temporary, shares_slots):

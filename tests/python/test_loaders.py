@@ -132,6 +132,7 @@ CASES = {
 }
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("name", CASES)
 def test_a_run_has_the_weights_and_the_iterations_of_the_script_alone(name):
     weights, iterations = train(None, *CASES[name])

@@ -186,6 +186,7 @@ def test_a_run_waits_if_a_count_shows(habit):
     assert kinds(run, Effect.WAITS) == {"own_count"}
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     ("habits", "kind", "harmful"),
     [

@@ -73,6 +73,7 @@ LOSSES = {
 }
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("window", [1, 2])
 @pytest.mark.parametrize("name", LOSSES)
 def test_parts_give_the_cross_entropy_of_the_batch(name, window):
@@ -136,6 +137,7 @@ def mixing(samples):
     return x + torch.rand(()), y
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     ("script", "kinds"),
     [

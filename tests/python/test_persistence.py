@@ -86,6 +86,7 @@ def shared(kind, habit=""):
     return results, doubt
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("kind, habit", [(Counting, ""), (Shifted, "shares"), (Shifted, "peeks first"), (Shifted, "evaluates")])
 def test_all_workers_train_what_the_processes_give_alone(kind, habit):
     results, doubt = shared(kind, habit)
@@ -93,6 +94,7 @@ def test_all_workers_train_what_the_processes_give_alone(kind, habit):
     assert doubt is None
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     "kind, habit, reason",
     [
@@ -137,6 +139,7 @@ def test_old_windows_come_from_further_processes(monkeypatch):
     assert own.window(0) == other.window(0) and not own.persistence.doubt
 
 
+@pytest.mark.full
 def test_a_second_training_cannot_go_on_with_the_processes_of_a_stream():
     loader = persistent(Counting)
     for is_second in (False, True):

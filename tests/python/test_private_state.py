@@ -31,6 +31,7 @@ class BareScheduler(lr_scheduler.LRScheduler):
         self.optimizer = optimizer
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("event", ["nothing", "join", "repeat"])
 @pytest.mark.parametrize(
     "habits, kind",

@@ -163,6 +163,7 @@ def mutated(tree, chance):
     return [*tree[:key], *middle, *tree[key + 1 :]]
 
 
+@pytest.mark.full
 def test_fuzzed_state_is_refused_or_has_tensors_that_fit():
     """A fused optimizer would write past the end of a short tensor."""
     packed = state.pack(make(torch.optim.AdamW, steps=1).state_dict()).getvalue()

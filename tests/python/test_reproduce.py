@@ -47,6 +47,7 @@ def test_the_best_rate_comes_from_validation_data_and_lies_at_no_edge(load, firs
     assert {4, 16} <= set(grid)
 
 
+@pytest.mark.full
 def test_a_shorter_training_uses_its_share_of_the_time_and_no_more(load, tmp_path):
     plan = load("plan")
     task = plan.FASHION._replace(model="softmax", data="synthetic", epochs=0.3, evaluations=2)

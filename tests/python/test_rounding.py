@@ -20,6 +20,7 @@ def test_a_resnet_passes_on_unlike_cards(depth, precision):
     assert findings or depth == 18, "the deep network needs controls"
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(("loss", "result"), [("own_mean", "DIFFERS"), ("contrastive", "DIFFERS"), ("sum", "SUM")])
 def test_rounding_hides_no_other_loss(loss, result):
     (found,) = audit(resnet(18, "bfloat16", loss, width=8, size=32), cards=[0, 1], count=1)

@@ -181,6 +181,7 @@ SCRIPTS = {
 }
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_workers_train_what_the_script_trains_alone(monkeypatch, name):
     monkeypatch.setattr(tensors, "_BUCKET", 5)

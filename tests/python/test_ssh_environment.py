@@ -170,6 +170,7 @@ def test_a_package_builds_against_pytorch_or_is_left_out(tmp_path, host, pip):
     assert [name for name in names if f" {name}==1" in host.said[-1]] == ["torchao", "broken", "private"]
 
 
+@pytest.mark.full
 def test_a_bare_host_gets_a_compiler_for_triton_or_the_command(tmp_path, host, pip):
     wheel(tmp_path, "torch", "1")
     pip("torch")
@@ -193,6 +194,7 @@ def test_a_bare_host_gets_a_compiler_for_triton_or_the_command(tmp_path, host, p
     assert (host.install(), host.said) == (words, [])
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("is_compiled, is_too_old, build", [(True, False, "cu126"), (True, True, "auto"), (False, False, "auto")])
 def test_a_compiled_package_gets_its_build_of_pytorch_or_is_named(tmp_path, host, pip, monkeypatch, is_compiled, is_too_old, build):
     wheel(tmp_path, "torch", "1", more={"torch/version.py": "cuda: Optional[str] = '12.6'"})

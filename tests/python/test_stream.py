@@ -50,6 +50,7 @@ class Once(IterableDataset):
         return (number for number in self.numbers)
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     "kind, options, accumulation, stops_at",
     [

@@ -59,6 +59,7 @@ def test_all_workers_know_the_loss_of_one_machine(caplog, options):
     assert len(caplog.messages) == len(alone)
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize("told, loop, samples, shares", [(1, LoaderLoop, 48, 5), (2, LoaderLoop, 40, 5), (2, MicroBatchLoop, 40, 13)])
 def test_accumulation_gives_the_mean_of_the_batches(told, loop, samples, shares):
     losses, _ = FakeRun(lambda _: [3, shares]).train(lambda session: script(session, 2, told, loop, samples), 2)
@@ -94,6 +95,7 @@ def test_many_short_epochs_get_few_lines_and_an_estimate_says_so(caplog, monkeyp
     assert list(printed(caplog, "estimated")) == [*range(30), 39]
 
 
+@pytest.mark.repetitive
 @pytest.mark.parametrize(
     "follows, is_compared, kind",
     [("own", True, "scheduler_value"), ("own", False, "uncompared_scheduler"), ("run", False, None), ("weights", True, None)],
