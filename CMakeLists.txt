@@ -14,15 +14,15 @@ if(PROJECT_IS_TOP_LEVEL)
 endif()
 
 option(PACELINE_RUNTIME "Build the programs and all libraries. OFF: only the policies and the codes" ${PROJECT_IS_TOP_LEVEL})
-option(PACELINE_TORCH "Build paceline-worker and the other programs that link LibTorch" ON)
+option(PACELINE_TORCH "Build paceline-worker and the other programs that link LibTorch" OFF)
 option(PACELINE_PYTHON "Build the Python module of the laboratory (nanobind)" OFF)
 option(PACELINE_FUZZ "Build the fuzzers (clang)" OFF)
 option(PACELINE_UNITY "Compile each module as one unit" ON)
-set(PACELINE_SKIP_TESTS "" CACHE STRING "Modules whose tests ctest and the target unit_tests leave out")
 set(PACELINE_SANITIZE "" CACHE STRING "Sanitizers of the whole build, as -fsanitize= takes them")
 
 list(APPEND CMAKE_MODULE_PATH ${CMAKE_CURRENT_SOURCE_DIR}/cmake)
 if(PROJECT_IS_TOP_LEVEL AND PACELINE_RUNTIME)
+  option(BUILD_TESTING "Build the tests (GoogleTest)" OFF)
   include(CTest)
 else()
   set(BUILD_TESTING OFF)  # This does not reach a parent project.

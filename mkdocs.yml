@@ -55,6 +55,7 @@ not_in_nav: |
 
 nav:
   - Start: index.md
+  - how-to/build.md
   - Speed up my script:
       - tutorial/fine-tune.md
       - how-to/pytorch.md

@@ -134,6 +134,26 @@ function(paceline_sources target)
   target_compile_options(${target} PRIVATE $<$<CXX_COMPILER_ID:GNU>:-Wno-subobject-linkage>)
 endfunction()
 
+# paceline_header_library(target NAME name HEADER a/b.h URL archive SHA256 checksum)
+#
+# Lets the target's sources include a header-only library. If the system lacks the library, this
+# downloads the archive, which has the header in its top folder or below include/.
+function(paceline_header_library target)
+  cmake_parse_arguments(ARG "" "NAME;HEADER;URL;SHA256" "" ${ARGN})
+  find_path(folder_of_header ${ARG_HEADER} NO_CACHE)
+  if(NOT folder_of_header)
+    message(NOTICE "${ARG_HEADER} is not installed, so CMake downloads ${ARG_URL}")
+    include(FetchContent)
+    # That subfolder does not exist, so the library's own CMakeLists.txt does not run.
+    FetchContent_Declare(${ARG_NAME} URL ${ARG_URL} URL_HASH SHA256=${ARG_SHA256} SOURCE_SUBDIR none)
+    FetchContent_MakeAvailable(${ARG_NAME})
+    FetchContent_GetProperties(${ARG_NAME} SOURCE_DIR sources)
+    find_path(folder_of_header ${ARG_HEADER} PATHS ${sources} ${sources}/include
+              NO_CACHE NO_DEFAULT_PATH NO_CMAKE_FIND_ROOT_PATH REQUIRED)
+  endif()
+  target_include_directories(${target} SYSTEM PRIVATE ${folder_of_header})
+endfunction()
+
 # Lists the sources and headers that match these patterns, in this folder and below. It leaves out
 # subfolders that have their own CMakeLists.txt.
 function(paceline_glob result)
@@ -224,11 +244,9 @@ function(paceline_module name)
     if(TARGET test_headers)
       target_precompile_headers(${name}_test REUSE_FROM test_headers)
     endif()
-    if(NOT name IN_LIST PACELINE_SKIP_TESTS)
-      add_dependencies(unit_tests ${name}_test)
-      add_test(NAME ${name} COMMAND ${name}_test --gtest_brief=1)
-      set_tests_properties(${name} PROPERTIES TIMEOUT 1500)
-    endif()
+    add_dependencies(unit_tests ${name}_test)
+    add_test(NAME ${name} COMMAND ${name}_test --gtest_brief=1)
+    set_tests_properties(${name} PROPERTIES TIMEOUT 1500)
   endif()
   if(PACELINE_FUZZ)
     file(RELATIVE_PATH folder ${PROJECT_SOURCE_DIR}/paceline ${CMAKE_CURRENT_SOURCE_DIR})

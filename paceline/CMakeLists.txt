@@ -16,6 +16,11 @@ elseif(CMAKE_BUILD_TYPE STREQUAL Release)  # No step of a training runs in these
   endforeach()
 elseif(CMAKE_BUILD_TYPE STREQUAL Quick)
   target_compile_options(paceline_coding PRIVATE -O1)  # Eigen is very slow without inlining.
+  foreach(target paceline_coding paceline_native coding_test)
+    if(TARGET ${target})  # Eigen's assertions take long to compile. All other builds keep them.
+      target_compile_definitions(${target} PRIVATE EIGEN_NO_DEBUG)
+    endif()
+  endforeach()
   # The numeric modules have their own flags, so they cannot share these precompiled headers.
   file(CONFIGURE OUTPUT common_headers.cc CONTENT "")
   add_library(common_headers OBJECT ${CMAKE_CURRENT_BINARY_DIR}/common_headers.cc)

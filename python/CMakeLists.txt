@@ -11,7 +11,7 @@ foreach(name ${files})
   file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paceline/${name} ${package}/${name} SYMBOLIC)
 endforeach()
 
-# A script trains without the laboratory's module, so `make demo` needs nothing below.
+# A script trains without the laboratory's module.
 if(NOT PACELINE_PYTHON)
   return()
 endif()

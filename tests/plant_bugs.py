@@ -86,7 +86,7 @@ def main():
                 tree,
                 "-B",
                 tree / "build",
-                "-DPACELINE_TORCH=OFF",
+                "-DBUILD_TESTING=ON",
                 "-DCMAKE_BUILD_TYPE=Debug",
                 "-DCMAKE_CXX_FLAGS_DEBUG=-O1 -w",
             ],
