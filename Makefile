@@ -15,7 +15,7 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 	cmake --build build/quick -j $(JOBS) --target $1'
 
 help:
-	@echo "make demo       train one script alone and on four unequal workers, and compare: five minutes"
+	@echo "make demo       compare the policies and a gradient code on four heterogeneous workers, without PyTorch: five minutes"
 	@echo "make build      build all programs, optimised: build/release/bin/paceline"
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
 	@echo "make bench      time real jobs on one machine, under DDP and under Paceline, for README.md; needs root; ARGS=--help says more"
@@ -29,13 +29,12 @@ help:
 	@echo "make format     format the C++ sources"
 	@echo "make tidy       run clang-tidy on what differs from origin/main"
 	@echo "make fuzz       fuzz each decoder for a minute (SECONDS=600 for ten)"
-	@echo "All of them first install what is missing."
+	@echo "All of them first install what is missing, with sudo apt-get and pip. See docs/how-to/build.md."
 
-# This builds only what trains a script, and barely optimises it. `make test` adds to the same folder.
-# Without quick_start, four workers on two cores would take longer to import PyTorch than to train.
+# This builds only the two programs of the demo, and barely optimises them. `make test` adds to the same folder.
 demo:
-	@tools/setup demo -- $(call compile_early,paceline paceline_worker_library)
-	@PYTHONPATH="$(CURDIR)/tests/e2e/quick_start" PYTHONDONTWRITEBYTECODE= build/quick/bin/paceline demo
+	@tools/setup demo -- $(call compile_early,paceline paceline-eigen-worker)
+	@build/quick/bin/paceline demo
 
 reproduce: build
 	@tools/setup reproduce
@@ -70,7 +69,7 @@ dist:
 
 # This runs the C++ tests of the preset, and the Python tests without the mark `full`.
 PRESET = quick
-BESIDE_PIP_quick = -- $(call compile_early,paceline_native)
+BESIDE_PIP_quick = -- $(call compile_early,paceline-lab paceline_worker_library)
 TOOLS_release = paceline-swarm
 test:
 	@tools/setup test $(BESIDE_PIP_$(PRESET))
@@ -78,6 +77,8 @@ test:
 	@cmake --build build/$(PRESET) -j $(JOBS) --target programs test_programs unit_tests $(TOOLS_$(PRESET))
 	@ctest --preset $(PRESET) -j $(JOBS)
 	@BUILD_BIN=build/$(PRESET)/bin $(PYTEST) -m "not full" --ignore tests/full
+	@awk '/^\[  PASSED  \]/ { tests += $$4; modules++ } END { print tests " C++ tests passed, in " modules " modules" }' \
+		build/$(PRESET)/Testing/Temporary/LastTest.log
 
 # The differential test runs by itself, because on a busy machine its workers would not share their steps.
 test-full: PRESET = release
