@@ -8,7 +8,7 @@ on:
 permissions:
   contents: read
 env:
-  PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu  # The CUDA build has several GB.
+  PIP_EXTRA_INDEX_URL: ${{ vars.TORCH_CPU_INDEX }}  # If unset, pip takes PyTorch's CUDA build of several GB.
 
 jobs:
   test:

@@ -1,4 +1,4 @@
-# Runs `make test` as a new user would. This workflow has never run on GitHub.
+# Runs the two commands as a new user would, the linters and the sanitizers. This workflow has never run on GitHub.
 name: test
 on:
   push:
@@ -10,6 +10,8 @@ permissions:
 concurrency:
   group: test-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
+env:
+  PIP_EXTRA_INDEX_URL: ${{ vars.TORCH_CPU_INDEX }}  # If unset, pip takes PyTorch's CUDA build of several GB.
 
 jobs:
   test:
@@ -19,16 +21,33 @@ jobs:
         runner: [ubuntu-22.04, ubuntu-24.04]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
-    env:
-      CMAKE_PREFIX_PATH: ${{ github.workspace }}/build/toml
-      PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu  # The CUDA build has several GB.
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
-      - name: Get toml++, which Ubuntu 22.04 lacks
-        if: matrix.runner == 'ubuntu-22.04'
-        uses: actions/checkout@v4
-        with: {repository: marzer/tomlplusplus, ref: v3.4.0, path: build/toml, persist-credentials: false}
       - name: Allow user namespaces, for the tests of several hosts
         run: sudo sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make demo
       - run: make test
+
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - run: make lint
+
+  sanitizers:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [asan, tsan]
+    runs-on: ubuntu-24.04
+    container:
+      image: debian:12  # The presets use its Clang 15 and its C++ library.
+      options: --init
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - run: .ci/run ${{ matrix.stage }}
