@@ -23,7 +23,7 @@ help:
 	@echo "make dist       build and check the source package and the portable wheel of a release; needs micromamba; ARCH=aarch64 for ARM"
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   make the pictures of README.md again, from real runs"
-	@echo "make test       run unit tests, simulated faults, Python tests and live tests: ten minutes after the demo"
+	@echo "make test       run unit tests, simulated faults, Python tests and live tests: about 15 minutes after the demo"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
 	@echo "make lint       check format, types and layers"
 	@echo "make format     format the C++ sources"
