@@ -140,6 +140,16 @@ std::string demo_table(const report::Json& runs) {
   return table.text();
 }
 
+// Late and dead workers upload nothing, so the table alone would overstate what the code saves.
+std::string code_savings_note(const report::Json& summary) {
+  const report::Json& bytes = report::field(summary, "bytes");
+  const double saved = report::number(bytes, "saved").value_or(0);
+  if (saved <= 0) return "The layers were too small for the low-rank code to save bytes.";
+  const double uncoded = saved + report::number(bytes, "pushed").value_or(0);
+  return cat("The low-rank code made the uploaded gradients ", fixed(100 * saved / uncoded, 0),
+             "% smaller.");
+}
+
 Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& results,
                          const std::string& file, bool json) {
   std::vector<report::ReportRun> ended;
@@ -160,7 +170,8 @@ Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& re
                         {"runs", runs}});
   } else {
     launch::print(cat("\n", demo_table(runs), "\n", launch::wrapped(fault_note, 0),
-                      "Curves and timelines: ", file, "\n"));
+                      code_savings_note(ended.back().summary), "\nCurves and timelines: ", file,
+                      "\n"));
   }
   return {};
 }

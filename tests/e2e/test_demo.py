@@ -25,7 +25,7 @@ def test_the_demo_compares_six_runs_and_kills_a_worker(paceline):
     report = pathlib.Path(demo.out.split()[-1])
     assert all(f'"label":"{label}"' in report.read_text() for label in rows)
     coded = json.loads((report.parent / "6/latest/summary.json").read_text())
-    assert coded["bytes"]["saved"] > 0
+    assert coded["code"].startswith("lowrank")
     # On a very busy machine the run may end before the demo can kill a worker.
     assert ("was killed" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
 

@@ -66,6 +66,8 @@ def main(request: Request) -> None:
     data = _find_data(request.data)
     if not importlib.util.find_spec("torch"):
         raise NotFound(f"the demo needs PyTorch, and {sys.executable} lacks it", "activate your environment, or type: pip install torch")
+    if not (Path(__file__).parents[1] / "libpaceline_worker.so").exists():
+        raise NotFound("this build cannot train scripts", "type `make build`, and use build/release/bin/paceline")
     _say(_conditions(request, data))
     if not os.access(".", os.W_OK):
         os.chdir(tempfile.mkdtemp(prefix="paceline-demo-"))
