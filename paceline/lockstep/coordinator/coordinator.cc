@@ -312,7 +312,13 @@ void Coordinator::on(const TimerFired& fired) {
 void Coordinator::end_if_stalled() {
   const Duration stalled = run_.out.now() - run_.liveness.deserted_since();
   if (stalled <= run_.options.timeouts.workers) return;
-  if (training_->ends().is_complete) return end({ExitCode::Ok, "the scripts have ended"});
+  if (training_->ends().is_complete) {
+    // The agent notices a main script that has died, but not one that is frozen or cut off.
+    const WorkerId main = run_.roster.main();
+    const bool is_main_away = !run_.roster.find(main) && !run_.liveness.is_gone(main);
+    if (!is_main_away) return end({ExitCode::Ok, "the scripts have ended"});
+    return end(failed_stop("the main worker does not answer after the last step"));
+  }
   const std::vector<WorkerId> left = run_.roster.present();
   const bool are_quarantined =
       std::ranges::all_of(left, [&](WorkerId id) { return run_.roster.at(id).is_quarantined; });

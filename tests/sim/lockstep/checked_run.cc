@@ -104,13 +104,24 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   }
 
   // Other scripts have ended, and cannot do the main script's last work any more. The coordinator
-  // itself has not failed.
+  // has not failed for another reason.
   bool is_main_lost_too_late() const {
     const auto has_ended = [](const Record& each) {
       return each.script != nullptr && each.script->has_ended() && !each.has_thrown;
     };
-    return host_checker_.has_lost_main() && std::ranges::any_of(records_, has_ended) && stop_ &&
+    if (!stop_ || std::ranges::none_of(records_, has_ended)) return false;
+    if (stop_->why.starts_with("the main worker does not answer"))
+      return host_checker_.has_lost_main() || may_silence_main();
+    return host_checker_.has_lost_main() &&
            (stop_->exit_code == ExitCode::Ok || stop_->cause == core::StopCause::Requested);
+  }
+
+  bool may_silence_main() const {
+    const TestScenario& cluster = setup_.cluster;
+    const NodeId main = worker_node({0});
+    return std::ranges::count(cluster.cuts, main, &Cut::from) > 0 ||
+           std::ranges::count(cluster.faults, main, &Fault::node) > 0 ||
+           !cluster.host_cuts.empty() || !cluster.host_faults.empty();
   }
 
   // Returns the positions of a last model that only killed scripts had, or 0.
