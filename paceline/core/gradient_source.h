@@ -60,9 +60,10 @@ class GradientSource {
   virtual Result<GradientResult> gradient(const GradientTask& task) = 0;
 };
 
+// A model leaves out the metrics that it does not have. For example, a regression has no accuracy.
 struct EvaluationResult {
-  double accuracy = 0;  // Share of the test set that the model gets right, from 0 to 1.
-  double loss = 0;      // The mean over the test set.
+  std::optional<double> accuracy = {};  // Share of correct predictions, from 0 to 1.
+  std::optional<double> loss = {};      // The mean over the test set.
 };
 
 // An Evaluation measures parameters on data that is never trained on.

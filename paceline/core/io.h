@@ -95,8 +95,8 @@ struct MoreComputed {
 // An evaluator gets this answer to Measure.
 struct Measured {
   std::uint64_t number = 0;
-  double accuracy = 0;
-  double loss = 0;
+  std::optional<double> accuracy = {};
+  std::optional<double> loss = {};
   std::string error;
 };
 

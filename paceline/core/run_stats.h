@@ -113,8 +113,8 @@ struct EvaluationStats {
   Time at{};  // Time from the first release until the version was applied.
   Version version = 0;
   std::uint64_t samples = 0;
-  double accuracy = 0;
-  double loss = 0;
+  std::optional<double> accuracy = {};
+  std::optional<double> loss = {};
   // Samples at which the evaluation before was due. A busy evaluator may have skipped it.
   std::uint64_t previous_due = 0;
   bool operator==(const EvaluationStats&) const = default;

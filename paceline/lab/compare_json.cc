@@ -56,8 +56,8 @@ Json by_worker(const PolicyOutcome& policy, std::vector<Value> Outcome::*metric)
 Json evaluation_json(const core::EvaluationStats& each) {
   return {{"seconds", to_seconds(each.at)},
           {"samples", each.samples},
-          {"test_accuracy", each.accuracy},
-          {"test_loss", each.loss}};
+          {"test_accuracy", report::or_null(each.accuracy)},
+          {"test_loss", report::or_null(each.loss)}};
 }
 
 Json seed_json(const Outcome& outcome) {

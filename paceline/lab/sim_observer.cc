@@ -65,8 +65,9 @@ void SimObserver::add_frame(double seconds, const core::RunStats& stats) {
   for (; options_.is_trained && evaluations_ < stats.evaluations.size(); ++evaluations_) {
     const core::EvaluationStats& each = stats.evaluations[evaluations_];
     const std::uint64_t step = step_at(each.samples);
-    frame.points.push_back({"test_accuracy", step, to_seconds(each.at), each.accuracy});
-    frame.points.push_back({"test_loss", step, to_seconds(each.at), each.loss});
+    if (each.accuracy)
+      frame.points.push_back({"test_accuracy", step, to_seconds(each.at), *each.accuracy});
+    if (each.loss) frame.points.push_back({"test_loss", step, to_seconds(each.at), *each.loss});
   }
   history_.add(frame);
 }

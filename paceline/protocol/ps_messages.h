@@ -405,8 +405,8 @@ struct Evaluate {
 struct Evaluated {
   std::uint64_t number = 0;
   Version version = 0;
-  double accuracy = 0;
-  double loss = 0;
+  std::optional<double> accuracy = {};
+  std::optional<double> loss = {};
   bool operator==(const Evaluated&) const = default;
 };
 

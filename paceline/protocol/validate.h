@@ -170,7 +170,8 @@ inline std::string_view validate(const Update& update) {
                  "a largest weight that does not fit the total weight");
 }
 inline std::string_view validate(const Evaluated& evaluated) {
-  return require(evaluated.accuracy >= 0 && evaluated.accuracy <= 1, "an accuracy outside 0 to 1");
+  const double accuracy = evaluated.accuracy.value_or(0);
+  return require(accuracy >= 0 && accuracy <= 1, "an accuracy outside 0 to 1");
 }
 
 // The product of these two limits stays below kMaxSamples.

@@ -95,16 +95,19 @@ std::string to_target(const Json& summary) {
                         : "never measured");
 }
 
-// Returns the test accuracy, and names its version if that is not the saved one.
-std::string accuracy(const Json& summary) {
+// Names the version that a test metric belongs to, if that is not the saved one.
+std::string with_version(const Json& summary, const std::string& metric) {
   const auto evaluated = number(summary, "evaluated_version");
   const auto saved = number(summary, "saved_version");
-  const std::string share = percent(number(summary, "test_accuracy"), 2);
-  if (!saved || evaluated == saved) return share;
+  if (!saved || evaluated == saved || metric == kNone) return metric;
+  return cat(metric, " of version ", whole(evaluated), ", but version ", whole(saved),
+             " was saved; ", text(summary, "evaluation_problem"));
+}
+
+std::string accuracy(const Json& summary) {
   const std::string why = text(summary, "evaluation_problem");
-  if (!evaluated) return why.empty() ? "" : cat("not measured; ", why);
-  return cat(share, " of version ", whole(evaluated), ", but version ", whole(saved),
-             " was saved; ", why);
+  if (!number(summary, "evaluated_version") && !why.empty()) return cat("not measured; ", why);
+  return with_version(summary, percent(number(summary, "test_accuracy"), 2));
 }
 
 std::string pushes(const Json& summary) {
@@ -158,6 +161,7 @@ constexpr Row kRows[] = {
      }},
     {"time to target", to_target},
     {"test accuracy", accuracy},
+    {"test loss", [](const Json& s) { return with_version(s, shown(number(s, "test_loss"), 4)); }},
     {"training loss", [](const Json& s) { return shown(number(s, "train_loss"), 4); }},
     {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, " s"); }},
     {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, " s"); }},
@@ -300,8 +304,10 @@ std::string report_text(std::span<const ReportRun> runs) {
 
 std::string brief_text(const Json& summary, const std::string& report_file) {
   const bool has_target = number(summary, "target_accuracy").has_value();
+  const bool has_only_loss = number(summary, "test_loss") && !number(summary, "test_accuracy");
   const std::set<std::string> heads{has_target ? "time to target" : "training loss",
-                                    "test accuracy", "time", "saved by the code"};
+                                    has_only_loss ? "test loss" : "test accuracy", "time",
+                                    "saved by the code"};
   const ReportRun run{.summary = summary};
   Table table(std::vector<Table::Column>(2));
   for (auto& cells : metric_rows({&run, 1})) {

@@ -96,12 +96,9 @@ std::string why_target_is_uncertain(const store::RunSpec& config, const core::Ru
 }
 
 Json evaluation_json(const store::RunSpec& config, const core::EvaluationStats& evaluation) {
-  return {{"seconds", to_seconds(evaluation.at)},
-          {"samples", evaluation.samples},
-          {"step", step_at(config, evaluation.samples)},
-          {"version", evaluation.version},
-          {"accuracy", evaluation.accuracy},
-          {"loss", evaluation.loss}};
+  return {{"seconds", to_seconds(evaluation.at)},        {"samples", evaluation.samples},
+          {"step", step_at(config, evaluation.samples)}, {"version", evaluation.version},
+          {"accuracy", or_null(evaluation.accuracy)},    {"loss", or_null(evaluation.loss)}};
 }
 
 // Returns the seconds that a user's stopwatch shows for a script's training.
@@ -517,7 +514,8 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["target_accuracy"] = or_null(config.train.target_accuracy);
   out["seconds_to_target"] = or_null(to_target);
   out["target_problem"] = or_null(why_target_is_uncertain(config, stats));
-  out["test_accuracy"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->accuracy);
+  out["test_accuracy"] = evaluation == nullptr ? Json(nullptr) : or_null(evaluation->accuracy);
+  out["test_loss"] = evaluation == nullptr ? Json(nullptr) : or_null(evaluation->loss);
   out["evaluated_version"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->version);
   out["saved_version"] = is_saved ? or_null(stats.model.saved) : Json(nullptr);
   const bool is_measured = evaluation != nullptr && evaluation->version == stats.model.saved;

@@ -23,6 +23,10 @@ core::Measured measure(core::Evaluation& evaluation, const core::Measure& what) 
   }
   const auto result = evaluation.evaluate(flat);
   if (!result) return {.number = what.number, .error = to_string(result.error())};
+  if (const double accuracy = result->accuracy.value_or(0); !(accuracy >= 0 && accuracy <= 1)) {
+    return {.number = what.number,
+            .error = cat("expected an accuracy from 0 to 1, got ", accuracy)};
+  }
   return {.number = what.number, .accuracy = result->accuracy, .loss = result->loss};
 }
 

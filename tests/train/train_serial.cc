@@ -113,7 +113,7 @@ Status run(const Setting& setting) {
   if (!result) return fail(result.error());
   const std::string line =
       cat(setting.builtin.model, " seed ", setting.builtin.seed, ": test accuracy ",
-          fixed(result->accuracy, 4), ", test loss ", fixed(result->loss, 4), ", train loss ",
+          fixed(*result->accuracy, 4), ", test loss ", fixed(*result->loss, 4), ", train loss ",
           fixed(loss, 4), ", ", fixed(seconds.count(), 1), " s, ",
           fixed(static_cast<double>(setting.samples) / seconds.count(), 0), " images/s, ",
           sha256_hex(std::as_bytes(trainer.parameters())).substr(0, 16));

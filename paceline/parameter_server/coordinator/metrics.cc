@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/coordinator/metrics.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include <nlohmann/json.hpp>
@@ -179,15 +180,15 @@ bool Metrics::evaluated(const EvaluationStats& evaluation) {
   line["seconds"] = to_seconds(evaluation.at);
   line["version"] = evaluation.version;
   line["samples"] = evaluation.samples;
-  line["test_accuracy"] = evaluation.accuracy;
-  line["test_loss"] = evaluation.loss;
+  line["test_accuracy"] = evaluation.accuracy.value_or(NAN);  // JSON prints NaN as null.
+  line["test_loss"] = evaluation.loss.value_or(NAN);
   out_.emit(Record{Record::File::Metrics, line.dump()});
 
   const std::optional<double>& target = options_.evaluation.target_accuracy;
   if (!target || !(evaluation.accuracy >= *target) || stats_.target_reached) return false;
   stats_.target_reached = evaluation.at;
   out_.log(Level::Info,
-           cat("the target of ", *target, " is reached: ", fixed(evaluation.accuracy, 4), " at ",
+           cat("the target of ", *target, " is reached: ", fixed(*evaluation.accuracy, 4), " at ",
                fixed(to_seconds(evaluation.at), 1), " s"));
   return true;
 }

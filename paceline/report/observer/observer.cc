@@ -265,8 +265,9 @@ void Observer::add_model_points(Frame& frame, const core::RunStats& stats, std::
   for (; *evaluations_ < stats.evaluations.size(); ++*evaluations_) {
     const core::EvaluationStats& each = stats.evaluations[*evaluations_];
     const std::uint64_t at_step = step_at(options_.config, each.samples);
-    frame.points.push_back({"test_accuracy", at_step, to_seconds(each.at), each.accuracy});
-    frame.points.push_back({"test_loss", at_step, to_seconds(each.at), each.loss});
+    if (each.accuracy)
+      frame.points.push_back({"test_accuracy", at_step, to_seconds(each.at), *each.accuracy});
+    if (each.loss) frame.points.push_back({"test_loss", at_step, to_seconds(each.at), *each.loss});
   }
 }
 

@@ -202,8 +202,8 @@ TEST(NativeEvaluation, EqualsTheTextbookInDouble) {
   const std::vector<float> flat = scattered(*source);
   const auto have = evaluation->evaluate(flat).value();
   const Reference want = reference("mlp", *data, flat, range(300));
-  EXPECT_NEAR(have.loss, want.loss, 1e-5 * want.loss);
-  EXPECT_DOUBLE_EQ(have.accuracy, want.accuracy);
+  EXPECT_NEAR(have.loss.value(), want.loss, 1e-5 * want.loss);
+  EXPECT_DOUBLE_EQ(have.accuracy.value(), want.accuracy);
 }
 
 TEST(NativeSource, BeginsWithTheSeedsParameters) {
@@ -298,7 +298,7 @@ TEST(NativeSource, NumbersThatAreNotFiniteGoThrough) {
     EXPECT_TRUE(std::isnan(ask(*source, flat, range(5)).loss)) << value;
     const auto measured = evaluation->evaluate(flat);
     ASSERT_TRUE(measured);
-    EXPECT_TRUE(std::isnan(measured->loss));
+    EXPECT_TRUE(std::isnan(measured->loss.value()));
     EXPECT_LT(measured->accuracy, 0.3);
   }
   std::vector<float> flat = scattered(*source);
@@ -319,7 +319,7 @@ TEST(NativeSources, ShareTheDataAndNameWhatIsMissing) {
   two.gradients->initial_parameters(flat);
   EXPECT_EQ(flat, initial_values(tensors("mlp_small", {1, 8, 8}, 10).value(), 2));
   EXPECT_EQ(ask(*one.gradients, flat, {7999}).loss, ask(*two.gradients, flat, {7999}).loss);
-  EXPECT_NEAR(one.evaluation->evaluate(flat)->accuracy, 0.1, 0.1);
+  EXPECT_NEAR(one.evaluation->evaluate(flat)->accuracy.value(), 0.1, 0.1);
   EXPECT_EQ(native_sources("cnn", "synthetic", "").error().code, Code::InvalidArgument);
   EXPECT_EQ(native_sources("mlp", "synthetics", "").error().code, Code::InvalidArgument);
   EXPECT_EQ(native_sources("mlp", "mnist", "/nowhere").error().code, Code::NotFound);
@@ -338,7 +338,7 @@ TEST(NativeSources, TheGeneratedDataNeedsAHiddenLayer) {
       const Answer answer = ask(*pair.gradients, flat, samples);
       for (std::size_t i = 0; i < flat.size(); ++i) flat[i] -= 0.05F * answer.gradient[i];
     }
-    accuracy.push_back(pair.evaluation->evaluate(flat)->accuracy);
+    accuracy.push_back(pair.evaluation->evaluate(flat)->accuracy.value());
   }
   EXPECT_NEAR(accuracy[0], 0.73, 0.02);
   EXPECT_NEAR(accuracy[1], 0.90, 0.02);

@@ -310,9 +310,9 @@ void expect_same(const std::string& model, const std::string& data) {
   }
   const auto a = native.evaluation->evaluate(parameters).value();
   const auto b = torch.evaluation->evaluate(parameters).value();
-  EXPECT_NEAR(a.loss, b.loss, 1e-5 * b.loss);
-  EXPECT_GT(b.accuracy, 0.2) << model;
-  EXPECT_NEAR(a.accuracy, b.accuracy, 1.5 / 2000);  // a tie may be broken otherwise
+  EXPECT_NEAR(a.loss.value(), b.loss.value(), 1e-5 * b.loss.value());
+  EXPECT_GT(b.accuracy.value(), 0.2) << model;
+  EXPECT_NEAR(a.accuracy.value(), b.accuracy.value(), 1.5 / 2000);  // a tie may be broken otherwise
 }
 
 TEST(Native, EqualsLibTorchOnFashionMnist) {
@@ -362,12 +362,12 @@ TEST(Builtin, MeasuresFashionMnistAndNamesWhatIsMissing) {
   const auto evaluation = make_evaluation(Builtin{}).value();
   ASSERT_EQ(evaluation->parameter_count(), parameters.size());
   const auto before = evaluation->evaluate(parameters).value();
-  EXPECT_NEAR(before.accuracy, 0.1, 0.1);
-  EXPECT_NEAR(before.loss, std::log(10), 1);
+  EXPECT_NEAR(before.accuracy.value(), 0.1, 0.1);
+  EXPECT_NEAR(before.loss.value(), std::log(10), 1);
   std::ranges::fill(parameters, 0.0F);  // all classes alike
   const auto blank = evaluation->evaluate(parameters).value();
-  EXPECT_DOUBLE_EQ(blank.accuracy, 0.1);
-  EXPECT_NEAR(blank.loss, std::log(10), 1e-6);
+  EXPECT_DOUBLE_EQ(blank.accuracy.value(), 0.1);
+  EXPECT_NEAR(blank.loss.value(), std::log(10), 1e-6);
 }
 
 }  // namespace train_test
