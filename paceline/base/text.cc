@@ -26,6 +26,12 @@ std::string fixed(double value, int digits) {
   return {text.data(), end};
 }
 
+std::string significant(double value, int digits) {
+  char text[32];
+  return {text,
+          std::to_chars(text, text + sizeof text, value, std::chars_format::general, digits).ptr};
+}
+
 std::string bytes_text(double bytes) {
   constexpr std::array<std::string_view, 5> kUnits{"B", "kB", "MB", "GB", "TB"};
   std::size_t unit = 0;

@@ -20,6 +20,8 @@ namespace paceline {
 std::string to_text(double value);
 // Prints `digits` digits after the point: fixed(2.5, 2) == "2.50".
 std::string fixed(double value, int digits);
+// Rounds to 1 to 17 significant digits: significant(1234.5, 3) == "1.23e+03".
+std::string significant(double value, int digits);
 // Prints a size with a fitting unit: "1.3 GB" or "512 B".
 std::string bytes_text(double bytes);
 

@@ -206,6 +206,9 @@ struct ModelStats {
   std::optional<Version> saved = {};    // Version of the saved model.
   std::string sha256 = {};              // Hash of the saved parameters. Empty until they are saved.
   std::vector<LayerStats> layers = {};  // Empty without a low-rank code.
+  // First and highest value of RunStats::train_loss on the parameter server.
+  std::optional<double> first_loss = {};
+  double peak_loss = 0;
   bool operator==(const ModelStats&) const = default;
 };
 

@@ -83,11 +83,27 @@ void Metrics::log_epoch() {
 // ---- workers ----
 
 void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
-  if (!progress.problem.empty()) problems_[id] = progress.problem.substr(0, kMaxProblem);
+  if (!progress.problem.empty()) note_problem(id, progress);
   stats_.bytes.pushed += progress.pushed_bytes;
   stats_.workers[id.value].pushed_bytes += progress.pushed_bytes;
   if (progress.pushed_bytes > 0) stats_.bytes.plain += sizeof(float) * stats_.model.parameter_count;
   stats_.bytes.pulled += progress.pulled_bytes;
+}
+
+// A worker's report may arrive before or after the servers' report of its empty push.
+void Metrics::note_problem(WorkerId id, const protocol::Progress& progress) {
+  const std::string problem = progress.problem.substr(0, kMaxProblem);
+  const bool is_new = std::exchange(problems_[id], problem) != problem;
+  out_.log(is_new ? Level::Warning : Level::Info,
+           cat("worker ", id, " has no gradient at its step ", progress.step, ": ", problem));
+  for (Skipped& skipped : stats_.skipped) {
+    if (skipped.worker == id && skipped.step == progress.step) skipped.why = problem;
+  }
+}
+
+std::string Metrics::last_problem(WorkerId id) const {
+  const auto found = problems_.find(id);
+  return found == problems_.end() ? cat("see the log of worker ", id) : found->second;
 }
 
 void Metrics::stepped(WorkerId id, const protocol::Progress& progress) {
@@ -98,6 +114,8 @@ void Metrics::stepped(WorkerId id, const protocol::Progress& progress) {
   worker.loss = progress.loss;
   losses_.note(id, static_cast<double>(progress.loss));
   stats_.train_loss = losses_.value();
+  if (!stats_.model.first_loss) stats_.model.first_loss = stats_.train_loss;
+  stats_.model.peak_loss = std::max(stats_.model.peak_loss, stats_.train_loss);
 }
 
 void Metrics::pushed(WorkerId id) {

@@ -41,7 +41,7 @@ class Metrics {
   void cancelled(WorkerId worker);
   void drained(WorkerId worker);
   void left(WorkerId worker, bool others_stay);
-  const std::string& last_problem(WorkerId worker) { return problems_[worker]; }
+  std::string last_problem(WorkerId worker) const;
 
   // ---- decisions
   void policy_sees(const sync::Event& event);
@@ -59,6 +59,7 @@ class Metrics {
 
  private:
   void log_epoch();
+  void note_problem(WorkerId worker, const protocol::Progress& progress);
 
   const CoordinatorOptions& options_;
   Outbox& out_;

@@ -296,18 +296,14 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
 
 // If no gradient comes any more, the run ends with the model as it is.
 void Training::note_empty(const PushId& push) {
-  std::string problem = metrics_.last_problem(push.worker);
-  if (problem.empty()) problem = "it did not say why";
   ++metrics_.stats().pushes.failed;
-  out_.log(Level::Warning,
-           cat("worker ", push.worker, " has no gradient at its step ", push.step, ": ", problem));
   // One broken machine must not end a run that another machine can go on with.
   const auto is_here = [&](WorkerId id) { return !roster_.is_remote(id); };
   if (!is_here(push.worker) && std::ranges::any_of(roster_.ready_workers(), is_here)) return;
-  if (empty_.count++ == 0) empty_.first_problem = std::move(problem);
+  if (empty_.count++ == 0) empty_.first_worker = push.worker;
   if (empty_.count < 10 + 2 * std::uint64_t{slots_.size()}) return;
-  end({ExitCode::Failed, cat("the last ", empty_.count,
-                             " pushes had no gradient; the first: ", empty_.first_problem)});
+  end({ExitCode::Failed, cat("the last ", empty_.count, " pushes had no gradient: ",
+                             metrics_.last_problem(empty_.first_worker))});
 }
 
 void Training::postpone(Duration time) {

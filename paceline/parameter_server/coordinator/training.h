@@ -93,7 +93,7 @@ class Training {
   // Pushes without a gradient since the last push that had one.
   struct EmptyPushes {
     std::uint64_t count = 0;
-    std::string first_problem;
+    WorkerId first_worker;
   };
 
   void feed(Event event);

@@ -40,7 +40,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   if (*result->is_finite) return BatchResult{.loss = result->loss};
   return fail(Code::InvalidArgument,
               cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),
-              "a smaller optimizer.lr may help");
+              "if training has diverged, lower optimizer.lr");
 }
 
 }  // namespace paceline::core::ps
