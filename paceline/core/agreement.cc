@@ -253,12 +253,16 @@ void alert_once(RunStats& stats, Outbox& out, WorkerId worker, std::string text)
 
 }  // namespace
 
+Status check_inputs(const protocol::Join& own, const std::string& of_run) {
+  const std::string inputs(own.inputs.begin(), own.inputs.end());
+  if (inputs == of_run) return {};
+  return differs(cat("its data differs from the run's: it has '", shown(inputs),
+                     "', and the run has '", shown(of_run), "'"),
+                 "use the data and the worker program that the run began with");
+}
+
 Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
-  if (own.inputs != first.inputs) {
-    return differs(
-        cat("its inputs are '", shown(own.inputs), "', the run's are '", shown(first.inputs), "'"),
-        "start the same worker program with the same data on all machines");
-  }
+  if (auto ok = check_inputs(own, {first.inputs.begin(), first.inputs.end()}); !ok) return ok;
   return check(own, first);
 }
 

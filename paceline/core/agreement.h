@@ -31,6 +31,9 @@ inline constexpr std::array<std::string_view, 6> kTopics = {"data",     "model",
 Status check_agreement(const protocol::Join& own, const protocol::Join& first);
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first);
 
+// Fails if a C++ worker describes other data than the first worker or the checkpoint does.
+Status check_inputs(const protocol::Join& own, const std::string& of_run);
+
 // Notes the machine of a worker that the run has admitted, and warns once of doubtful differences.
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const protocol::Profile& own,
                   const protocol::Profile& first);

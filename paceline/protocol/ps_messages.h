@@ -145,8 +145,9 @@ struct Join {
   std::uint64_t parameter_count = 0;  // Floats in the flat parameter vector.
   std::uint64_t dataset_size = 0;     // Positions in an epoch.
   std::vector<Tensor> tensors;        // The parts of the flat vector, in order.
-  std::string inputs;                 // How to prepare the model's inputs, for its later users.
-  std::uint64_t reads_ahead = 0;      // Samples that the worker loads before it computes them.
+  // Text on how to prepare the model's inputs. That of a wide table exceeds kMaxText.
+  std::vector<std::uint8_t> inputs;
+  std::uint64_t reads_ahead = 0;  // Samples that the worker loads before it computes them.
   // A hash of the parameters that nobody trains. They do not travel, and must be the same on every
   // worker.
   std::string untrained;

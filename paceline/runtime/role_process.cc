@@ -23,6 +23,7 @@
 #include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/evaluator.h"
 #include "paceline/parameter_server/worker/worker.h"
+#include "paceline/protocol/codec.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/frame_outbox.h"
@@ -400,6 +401,12 @@ int run_worker(const std::string& folder, std::uint32_t index,
   return as_process({worker_node({index}), folder}, [&](RunProcess& process) -> Result<int> {
     auto parts = make(process.config());
     if (!parts) return fail(parts.error());
+    if (parts->inputs.size() > protocol::kMaxList) {
+      return fail(
+          Code::InvalidArgument,
+          cat("the description of the model's inputs exceeds ", protocol::kMaxList, " bytes"),
+          "use fewer columns, or a shorter text");
+    }
     core::ps::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
     return work(process, trainer);
   });

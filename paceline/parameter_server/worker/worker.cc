@@ -101,7 +101,7 @@ void Worker::send_join() {
                            .parameter_count = trainer.parameter_count(),
                            .dataset_size = trainer.dataset_size,
                            .tensors = trainer.tensors,
-                           .inputs = trainer.inputs,
+                           .inputs = {trainer.inputs.begin(), trainer.inputs.end()},
                            .reads_ahead = trainer.reads_ahead,
                            .untrained = trainer.untrained,
                            .optimizer_configs = trainer.optimizer_configs,

@@ -72,6 +72,7 @@ Status Admission::check(WorkerId worker, const protocol::Join& join) {
     const BatchSplit saved = BatchSplit::of(options_.history.resume->start);
     if (auto ok = BatchSplit::of(join.start).fits(saved); !ok) return ok;
     if (auto ok = fits(*options_.history.resume, join.tensors, join.dataset_size); !ok) return ok;
+    if (auto ok = check_inputs(join, options_.history.resume->inputs); !ok) return ok;
   }
   return roster_.fits(worker_node(worker), join);
 }

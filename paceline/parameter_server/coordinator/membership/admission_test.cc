@@ -96,7 +96,8 @@ TEST_F(AdmissionTest, RefusesWhoDoesNotFit) {
   EXPECT_THAT(why(worker_node({1}), joining(2, 1, 11)), HasSubstr("11 parameters"));
   EXPECT_THAT(why(worker_node({1}), joining(2, 1, 10, 99)), HasSubstr("99 samples"));
   protocol::Join other = joining(2, 1);
-  other.inputs = "divided by 255";
+  const std::string inputs = "divided by 255";
+  other.inputs.assign(inputs.begin(), inputs.end());
   EXPECT_THAT(why(worker_node({1}), other), HasSubstr("'divided by 255'"));
   join(0, 50);
   EXPECT_THAT(why(worker_node({0}), joining(1, 2)), HasSubstr("another process"));

@@ -85,7 +85,7 @@ class Roster {
   const std::vector<Tensor>& tensors() const { return first_.tensors; }
   const protocol::Profile& profile() const { return first_.profile; }
   const std::string& untrained() const { return first_.untrained; }
-  const std::string& inputs() const { return first_.inputs; }
+  std::string inputs() const { return {first_.inputs.begin(), first_.inputs.end()}; }
   const std::string& start() const { return start_; }                // See protocol::Join::start.
   std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // For the servers.
   std::uint64_t shard_size(std::uint32_t server) const;              // floats
