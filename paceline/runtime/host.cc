@@ -266,8 +266,8 @@ void Host::take(Children::News news) {
   } else if (const auto* made = std::get_if<NewFrame>(&event)) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
-    // Workers repeat the coordinator's warnings, which its own host has shown already.
-    if (news.node == kCoordinator || !is_current) notice(view_.with_machines(told->text));
+    // The coordinator's own host has shown its warnings already.
+    if (!told->is_relayed || !is_current) notice(view_.with_machines(told->text));
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);

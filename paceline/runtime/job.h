@@ -64,7 +64,8 @@ struct NewFrame {
   std::string json;  // A report::Frame.
 };
 struct Notice {
-  std::string text;  // For the user.
+  std::string text;         // For the user.
+  bool is_relayed = false;  // A worker repeats a warning of the coordinator.
 };
 // Paceline refuses this worker. Its host tells the user.
 struct Refusal {

@@ -228,7 +228,7 @@ void RunProcess::tell_agent(const core::Input& input) {
   if (received == nullptr || received->from != kCoordinator) return;
   if (const auto* notice = std::get_if<protocol::Notice>(&received->message)) {
     log(core::Level::Warning, notice->text);
-    send(Notice{notice->text});
+    send(Notice{.text = notice->text, .is_relayed = true});
   }
   const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
   if (expelled != nullptr && expelled->incarnation == 0) {
