@@ -76,6 +76,7 @@ nav:
       - Try it:
           - how-to/choose-a-policy.md
           - how-to/choose-a-code.md
+          - how-to/tables.md
           - how-to/own-model.md
           - how-to/cpp-library.md
           - tutorial/write-a-policy.md

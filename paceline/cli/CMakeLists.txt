@@ -8,7 +8,7 @@ paceline_glob(commands *.cc)
 paceline_glob(others ${shared} *_worker.cc)
 list(REMOVE_ITEM commands ${others})
 paceline_program(paceline ${commands})
-target_link_libraries(paceline PRIVATE paceline_cli paceline_hosting)
+target_link_libraries(paceline PRIVATE paceline_cli paceline_hosting paceline_native)
 
 paceline_program(paceline-eigen-worker eigen_worker.cc)
 target_link_libraries(paceline-eigen-worker PRIVATE paceline_runtime paceline_native)

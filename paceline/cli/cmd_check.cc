@@ -1,6 +1,7 @@
 // `paceline check` reads, completes and prints a configuration. It starts nothing.
 
 #include <memory>
+#include <optional>
 
 #include <nlohmann/json.hpp>
 
@@ -16,6 +17,7 @@
 #include "paceline/runtime/role_process.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/tabular/table.h"
 
 namespace paceline::cli {
 namespace {
@@ -29,20 +31,24 @@ struct Preview {
   std::uint64_t parameters = 0;
   std::uint64_t pushes = 0;
   double epochs = 0;
-  std::uint64_t server_bytes = 0;           // The host's memory beside its workers.
-  std::uint64_t worker_bytes = 0;           // Each worker's memory beside LibTorch and one batch.
-  const train::DataSource* data = nullptr;  // Null for a user's own program.
+  std::uint64_t server_bytes = 0;  // The host's memory beside its workers.
+  std::uint64_t worker_bytes = 0;  // Each worker's memory beside its libraries and one batch.
+  std::optional<train::DataSource> data;  // Empty for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
   std::unique_ptr<core::ps::GradientCode> code;  // Null without a code.
 };
 
-// A C++ worker has its own weights and gradients, and keeps the training set as bytes.
+// A C++ worker has its own weights and gradients, and keeps the training set in memory.
 void add_memory(const store::RunSpec& config, Preview& preview) {
   const std::uint64_t vector = preview.parameters * kFloatBytes;
-  const auto image = static_cast<std::uint64_t>(preview.data->shape.size());
+  const train::DataSource& data = *preview.data;
+  const auto values = static_cast<std::uint64_t>(data.shape.size());
+  const std::uint64_t data_bytes =
+      config.data.is_table() ? (data.train_samples + data.test_samples) * (values + 1) * kFloatBytes
+                             : data.train_samples * values;
   core::HostLoad load = runtime::load_of({}, config);
   load.parameters = preview.parameters;
-  load.own = {.weights = vector, .training = vector + preview.data->train_samples * image};
+  load.own = {.weights = vector, .training = vector + data_bytes};
   load.all_workers = config.cluster.workers;
   load.workers = 0;
   preview.server_bytes = core::memory_need(load).peak;
@@ -50,7 +56,17 @@ void add_memory(const store::RunSpec& config, Preview& preview) {
   preview.worker_bytes = core::memory_need(load).peak - preview.server_bytes;
 }
 
-Preview make_preview(const store::RunSpec& config) {
+Result<train::DataSource> data_source_of(const store::RunSpec& config) {
+  if (!config.data.is_table()) return **train::find_data(config.data.name);
+  return train::Table::load(config).map([](const train::Table& table) {
+    return train::DataSource{.shape = table.schema().input_shape(),
+                             .classes = table.schema().outputs(),
+                             .train_samples = table.size(train::Split::Train),
+                             .test_samples = table.size(train::Split::Test)};
+  });
+}
+
+Result<Preview> make_preview(const store::RunSpec& config) {
   Preview preview;
   const std::uint64_t samples = config.train.samples.value_or(0);
   preview.pushes = (samples + config.train.batch_size - 1) / config.train.batch_size;
@@ -64,7 +80,9 @@ Preview make_preview(const store::RunSpec& config) {
     if (code) preview.code = std::move(*code);
   }
   if (!config.model.program.empty()) return preview;
-  preview.data = *train::find_data(config.data.name);
+  const auto data = data_source_of(config);
+  if (!data) return fail(data.error());
+  preview.data = *data;
   preview.parameters =
       train::parameter_count(config.model.name, preview.data->shape, preview.data->classes)
           .value_or(0);
@@ -78,7 +96,7 @@ std::string count(std::uint64_t number, std::string_view noun) {
 }
 
 std::string describe_model_and_data(const store::RunSpec& config, const Preview& preview) {
-  if (preview.data == nullptr) {
+  if (!preview.data) {
     return cat("program     ", config.model.program, ", with its own model and data\n",
                "budget      ", *config.train.samples, " samples: ", preview.pushes,
                " pushes of at most ", config.train.batch_size, "\n");
@@ -94,7 +112,7 @@ std::string describe_model_and_data(const store::RunSpec& config, const Preview&
              " epochs): ", preview.pushes, " pushes of at most ", config.train.batch_size, "\n");
   out += cat("memory      servers and checkpoints ",
              bytes_text(static_cast<double>(preview.server_bytes)), ", each worker ", data_bytes,
-             " beside LibTorch and one batch\n");
+             " beside its libraries and one batch\n");
   return out;
 }
 
@@ -124,8 +142,8 @@ std::string as_comments(std::string_view text) {
   return out;
 }
 
-Json data_json(const store::RunSpec& config, const train::DataSource* data) {
-  if (data == nullptr) return nullptr;
+Json data_json(const store::RunSpec& config, const std::optional<train::DataSource>& data) {
+  if (!data) return nullptr;
   Json files = Json::array();
   for (const auto* half : {&data->train, &data->test}) {
     for (const train::DataFile& file : *half) {
@@ -147,7 +165,7 @@ Json code_json(const core::ps::GradientCode* code) {
 }
 
 Json to_json(const store::RunSpec& config, const Preview& preview) {
-  const bool own = preview.data == nullptr;
+  const bool own = !preview.data;
   return {{"config", report::config_json(config)},
           {"toml", store::to_toml(config)},
           {"processes",
@@ -197,13 +215,14 @@ int cmd_check(const CheckArgs& args) {
   }
   const auto config = launch::load_config(args);
   if (!config) return launch::report_error(config.error(), args.json);
-  const Preview preview = make_preview(*config);
+  const auto preview = make_preview(*config);
+  if (!preview) return launch::report_error(preview.error(), args.json);
   if (!args.json)
-    launch::print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, preview))));
+    launch::print(cat(store::to_toml(*config), "\n", as_comments(describe(*config, *preview))));
   // The data are checked last, so that missing files do not hide the configuration.
   if (auto ok = launch::load_config(args, true); !ok)
     return launch::report_error(ok.error(), args.json);
-  if (args.json) launch::print_json(to_json(*config, preview));
+  if (args.json) launch::print_json(to_json(*config, *preview));
   return 0;
 }
 

@@ -81,9 +81,13 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
          "use model.name = \"mlp\", or build Paceline on each host and use --open", "--on"},
         args.json);
   }
-  const report::Json training{{"config", args.config},           {"data", spec.data.path},
-                              {"workers", spec.cluster.workers}, {"servers", spec.cluster.servers},
-                              {"report", args.report},           {"prints_json", args.json}};
+  const report::Json training{{"config", args.config},
+                              {"data", spec.data.path},
+                              {"target_file", spec.data.target_file()},
+                              {"workers", spec.cluster.workers},
+                              {"servers", spec.cluster.servers},
+                              {"report", args.report},
+                              {"prints_json", args.json}};
   return start_launcher(args, {{"runs", spec.run.dir}, {"training", training}},
                         launch::program_words(spec), options_of_run(args, words));
 }

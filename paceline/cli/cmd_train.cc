@@ -21,7 +21,8 @@ Status check_kind_of_config(const std::string& file) {
   }
   if (file.ends_with(".csv") || file.ends_with(".npy")) {
     return fail(Code::InvalidArgument, "expected a TOML configuration, got a data file",
-                cat("type: paceline train --data ", launch::quoted(file)), file);
+                cat("type: paceline train --data ", launch::quoted(file), " --target COLUMN"),
+                file);
   }
   return {};
 }
@@ -53,7 +54,7 @@ Result<store::RunSpec> spec_of_model(launch::RunArgs args, launch::Workers worke
     // load_config() reports what is wrong with the file.
     Result<store::RunSpec> written;
     if (!args.config.empty())
-      written = store::read_run_spec(args.config);
+      written = launch::written_spec(args);
     else if (!args.resume.empty())
       written = launch::resumed_spec(args);
     if (written) args.set.insert(args.set.begin(), step_floors_for(*written, *args.workers));
@@ -87,6 +88,7 @@ std::vector<std::string> settings_to_meet(const store::RunSpec& spec) {
 launch::ScriptArgs options_to_join(const store::RunSpec& spec, std::uint32_t workers) {
   launch::ScriptArgs args;
   if (!spec.data.path.empty()) args.data = spec.data.path;
+  if (spec.data.has_target_file()) args.target = spec.data.target;
   args.program = launch::program_with_arguments(spec);
   args.set = settings_to_meet(spec);
   args.set.push_back(cat("cluster.servers=", spec.cluster.servers));

@@ -27,6 +27,9 @@ struct RunsArgs {
 struct StatusArgs : RunsArgs {
   std::string run;  // Empty for the latest run.
 };
+struct PredictArgs : StatusArgs {
+  std::string file;
+};
 struct FetchArgs : StatusArgs {
   std::string on;
 };
@@ -67,6 +70,7 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
                  const std::vector<std::string>& words);
 int cmd_run(const launch::RunArgs& args);
 int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words);
+int cmd_predict(const PredictArgs& args);
 int cmd_fetch(const FetchArgs& args);
 int cmd_join(const launch::JoinArgs& args);
 int cmd_demo(const DemoArgs& args);

@@ -34,7 +34,22 @@ Option page_option(std::optional<std::string>& page) {
 }
 
 Option data_option(launch::ConfigArgs& args) {
-  return {"--data PATH", "The data's file or folder on this machine; sets data.path", &args.data};
+  return {"--data PATH", "A CSV or .npy table, or the data of PROGRAM, on this machine",
+          &args.data};
+}
+
+Option target_option(launch::ConfigArgs& args) {
+  return {"--target COLUMN", "The table's column to predict, or a .npy file with the targets",
+          &args.target};
+}
+
+std::vector<Option> table_options(launch::ConfigArgs& args) {
+  return {{"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
+          {"--epochs N", "Passes over the training set (for a table: 5 to 40, by its size)",
+           &args.epochs},
+          {"--ignore COLUMN,...", "Columns that are no features, such as an ID", &args.ignore},
+          {"--task classification|regression", "The kind of target (inferred from its values)",
+           &args.task}};
 }
 
 Option program_option(launch::ConfigArgs& args) {
@@ -59,6 +74,7 @@ std::vector<Option> config_options(launch::ConfigArgs& args) {
       {"CONFIG", "The run's configuration, a TOML file", &args.config},
       program_option(args),
       data_option(args),
+      target_option(args),
       {"--sync POLICY", "A policy from `paceline list policies`, such as dssp (elastic_bsp:15)",
        &args.sync},
       {"--code CODE", "A gradient code from `paceline list codes`; implies --sync bsp", &args.code},
@@ -152,6 +168,7 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
                      &args.workers});
   options.push_back(on_option(args));
   options.push_back(resume_option(args));
+  add_group(options, "Tables and built-in models", table_options(args));
   add_group(options, "Other machines", open_options(args));
   add_group(options, "Hosts of --on", ssh_options(args.ssh));
   add_group(options, "Further settings",
@@ -217,6 +234,7 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
       program_option(args),
       shared.workers,
       data_option(args),
+      {"--target FILE.npy", "This machine's copy of the run's file of targets", &args.target},
       {"--listen [ADDRESS:]PORT", "Where other machines reach this one (the run's port number)",
        &args.listen},
       {"--no-listen", "Opens no port; this machine then only computes", &args.no_listen},
@@ -281,6 +299,7 @@ int main(int argc, char** argv) {
   RunsArgs runs;
   StatusArgs status;
   FetchArgs fetch;
+  PredictArgs predict;
   WatchArgs watch;
   OwnerArgs stop;
   RemoveArgs remove;
@@ -291,10 +310,12 @@ int main(int argc, char** argv) {
 
   std::vector<Option> check_options = config_options(check);
   check_options.push_back({"--keys", "Lists all keys of a configuration instead", &check.keys});
+  add_group(check_options, "Tables and built-in models", table_options(check));
 
   std::vector<Command> commands{
-      {"train", "paceline train examples/demo.toml --sync elastic_bsp:15",
-       "Trains a built-in model or your own C++ model. It uses the parameter server, and needs no "
+      {"train", "paceline train --data table.csv --target COLUMN",
+       "Trains a network on your table, or your own C++ model. It uses the parameter server, and "
+       "needs no "
        "PyTorch.",
        train_options(train),
        [&] {
@@ -314,6 +335,13 @@ int main(int argc, char** argv) {
        "Adds this machine to a run on another one. It waits if that run has not begun yet. The "
        "script must be the same file on both machines.",
        join_options(join, argc > 2 ? argv[2] : ""), [&] { return cmd_join(join); }, Group::Train},
+      {"predict", "paceline predict latest table.csv > predictions.csv",
+       "Prints a CSV of predictions for the rows of a table. It uses the preprocessing and the "
+       "label names of a run of `paceline train --data`.",
+       runs_options(predict, {{"RUN", kRun, &predict.run, true},
+                              {"FILE", "A CSV or .npy file with the training's features",
+                               &predict.file, true}}),
+       [&] { return cmd_predict(predict); }, Group::Train},
       {"demo",
        "paceline demo",
        "Compares the policies and a gradient code on this machine. Four workers with emulated "

@@ -111,6 +111,14 @@ Status check_finite(const Checkpoint& checkpoint) {
   return finite;
 }
 
+std::vector<float> parameters_of(const Checkpoint& checkpoint) {
+  std::vector<float> flat;
+  checkpoint.read(0, 0, UINT64_MAX, [&](std::span<const float> values) {
+    flat.insert(flat.end(), values.begin(), values.end());
+  });
+  return flat;
+}
+
 std::string sha256_of(const Checkpoint& checkpoint) {
   Sha256 hash;
   checkpoint.read(0, 0, UINT64_MAX, [&](auto values) { hash.update(std::as_bytes(values)); });

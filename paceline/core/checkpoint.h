@@ -75,6 +75,9 @@ struct Checkpoint {
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
             std::uint64_t dataset_size);
 
+// Returns a copy of the flat parameter vector.
+std::vector<float> parameters_of(const Checkpoint& checkpoint);
+
 // Checks that training has not diverged. The error names the first trained tensor with a NaN or a
 // positive infinity. Negative infinity is allowed, because models use it as a mask.
 Status check_finite(const Checkpoint& checkpoint);

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <atomic>
 #include <cstdint>
 #include <functional>
@@ -35,6 +36,13 @@ struct GradientTask {
   OnFinal on_final = {};  // May be empty.
 
   bool is_cancelled() const { return cancelled != nullptr && *cancelled; }
+  // Copies a flat gradient into the shards.
+  void write_gradient(std::span<const float> flat) const {
+    for (const std::span<float> shard : gradient) {
+      std::copy_n(flat.begin(), shard.size(), shard.begin());
+      flat = flat.subspan(shard.size());
+    }
+  }
 };
 
 struct GradientResult {

@@ -120,6 +120,10 @@ Result<Training> training_of(const store::RunSpec& config, const launch::ConfigA
     return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
                 "name one of `paceline list models`", "model.program");
   }
+  if (config.data.is_table()) {
+    return fail(Code::InvalidArgument, "the simulator cannot train on a table",
+                "name one of `paceline list datasets`, or use `paceline train`", "data.name");
+  }
   if (auto ok = launch::check_data(config); !ok) return fail(ok.error());
   const train::DataSource& data = **train::find_data(config.data.name);
   const auto make = train::is_native(config.model.name, data.shape, data.classes)

@@ -20,6 +20,11 @@ struct ConfigArgs {
   std::vector<std::string> set;      // "a.b=value"
   std::optional<std::string> data;   // Value of data.path.
   std::vector<std::string> program;  // A C++ worker program, followed by its arguments.
+  std::optional<std::string> target;
+  std::vector<std::string> ignore;
+  std::optional<std::string> task;
+  std::optional<std::string> hidden;
+  std::optional<std::string> epochs;
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;
   std::optional<std::string> exchange;

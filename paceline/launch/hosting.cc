@@ -48,6 +48,7 @@ Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& 
   for (std::string* path : {&config.data.path, &config.model.program}) {
     if (!path->empty()) *path = store::absolute_path(*path);
   }
+  if (config.data.has_target_file()) config.data.target = store::absolute_path(config.data.target);
   if (config.is_script() && config.run.id.empty()) {
     config.run.id = cat("paceline-", runtime::draw_process_id());
   }
@@ -529,6 +530,7 @@ Status check_worker_program(const store::RunSpec& config) {
 }
 
 Status check_eigen_model(const store::RunSpec& config) {
+  if (config.data.is_table()) return {};
   const auto data = train::find_data(config.data.name);
   if (!data) return fail(data.error());
   if (train::is_native(config.model.name, (*data)->shape, (*data)->classes)) return {};

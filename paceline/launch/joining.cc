@@ -76,6 +76,7 @@ Status check_own_settings(const store::RunSpec& own, const store::RunSpec& run,
   for (const store::KeyDoc& key : store::config_keys(own)) {
     const std::string& value = wanted++->value;
     if (key.value == value || !names_key(args, key.key)) continue;
+    if (key.key == "data.target" && run.data.has_target_file()) continue;
     if (std::ranges::find(kOwnKeys, key.key) != kOwnKeys.end()) continue;
     return fail(Code::InvalidArgument,
                 cat("the run has decided this for all machines", value.empty() ? "" : ": ", value),

@@ -7,18 +7,26 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/python.h"
+#include "paceline/launch/table_defaults.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/tabular/table.h"
 
 namespace paceline::launch {
 namespace {
 
 // Only a user's own program knows its model and its data.
 Status check_own_program(const store::RunSpec& config) {
+  if (!config.is_script() &&
+      (describes_table(config.data) || config.model.name.starts_with("mlp:"))) {
+    return fail(Code::InvalidArgument,
+                cat(config.model.program, " has its own model, and reads its data itself"),
+                "leave out --target, --ignore, --task and --hidden", "model.program");
+  }
   if (config.train.samples) return {};
   return fail(Code::InvalidArgument,
               cat("only ", config.model.program, " knows how long an epoch is"),
@@ -68,18 +76,59 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
   return fits ? Status{} : too_many(tensors.size(), "tensors");
 }
 
+// The coordinator would refuse such a resume too, but its folder would then be `latest`.
+Status check_resumed_table(const store::RunSpec& config, const train::Schema& schema,
+                           const std::vector<Tensor>& tensors) {
+  if (config.run.resume.empty()) return {};
+  const auto saved = store::read_newest_checkpoint(
+      store::RunFolder{config.run.resume}.checkpoints(), [](const Error&) {});
+  if (!saved) return {};  // The run reports a missing or damaged checkpoint.
+  if ((*saved)->inputs != train::to_json_text(schema)) {
+    return fail(Code::InvalidArgument, "the data differs from that of the resumed run",
+                "use the same file, --target, --ignore, data.validation and run.seed", "data.path");
+  }
+  if ((*saved)->tensors == tensors) return {};
+  return fail(Code::InvalidArgument, "the resumed run has other layers",
+              "leave this setting out, or start a new run", "model.name");
+}
+
+Status check_table_model(const store::RunSpec& config, const train::Schema& schema,
+                         Workers workers) {
+  const std::string& name = config.model.name;
+  if (train::find_model(name) && !train::is_native(name, schema.input_shape(), schema.outputs())) {
+    return fail(Code::InvalidArgument, cat(name, " is a model for images"),
+                "use mlp, softmax, or --hidden WIDTHS", "model.name");
+  }
+  const auto tensors = train::tensors(name, schema.input_shape(), schema.outputs());
+  if (!tensors) return fail_at(tensors.error(), "model.name");
+  if (schema.is_regression() && config.train.target_accuracy) {
+    return fail(Code::InvalidArgument, "a regression has no accuracy",
+                "leave out train.target_accuracy", "train.target_accuracy");
+  }
+  if (auto ok = check_resumed_table(config, schema, *tensors); !ok) return ok;
+  return check_shards(config, *tensors, workers);
+}
+
 Status check_names(const store::RunSpec& config, Workers workers) {
   if (config.code.scheme != "none") {
     if (const auto plan = plan_code(config, workers); !plan) return fail(plan.error());
   }
   if (!config.model.program.empty()) return check_own_program(config);
-  const auto model = train::find_model(config.model.name);
-  if (!model) return fail_at(model.error(), "model.name");
+  if (config.data.is_table()) return {};  // load_config() checks it against the file.
+  if (describes_table(config.data)) {
+    return fail(Code::InvalidArgument,
+                cat("the run names both a table and the built-in data set ", config.data.name),
+                "leave out data.name, or --target, --ignore and --task", "data.name");
+  }
   const auto data = train::find_data(config.data.name);
   if (!data) return fail_at(data.error(), "data.name");
-  const auto layers = (*model)->layers((*data)->shape, (*data)->classes);
+  const auto layers = train::layers_of(config.model.name, (*data)->shape, (*data)->classes);
   if (!layers) return fail_at(layers.error(), "model.name");
   if (auto ok = check_shards(config, train::tensors(*layers), workers); !ok) return ok;
+  if (!(*data)->has_files() && !config.data.path.empty()) {
+    return fail(Code::InvalidArgument, cat((*data)->name, " is generated, and reads no files"),
+                "leave out data.path, or data.name", "data.path");
+  }
   if ((*data)->has_files() && config.data.path.empty() && (*data)->default_path.empty()) {
     return fail(Code::InvalidArgument,
                 cat("no package puts ", (*data)->name, " anywhere, so data.path must be set"),
@@ -106,6 +155,12 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (args.data) overrides.push_back({"data.path", *args.data, "--data"});
   if (!args.program.empty())
     overrides.push_back({"model.program", path_of_program(args.program.front()), "PROGRAM"});
+  if (args.target) overrides.push_back({"data.target", *args.target, "--target"});
+  if (!args.ignore.empty())
+    overrides.push_back({"data.ignore", join(args.ignore, ","), "--ignore"});
+  if (args.task) overrides.push_back({"data.task", *args.task, "--task"});
+  if (args.hidden) overrides.push_back({"model.name", cat("mlp:", *args.hidden), "--hidden"});
+  if (args.epochs) overrides.push_back({"train.epochs", *args.epochs, "--epochs"});
   if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
   if (args.split_batches)
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
@@ -116,7 +171,7 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   Result<store::RunSpec> config = parse(overrides);
   if (config && !args.program.empty())
     config->model.arguments.assign(args.program.begin() + 1, args.program.end());
-  if (!config || !config->model.program.empty()) return config;
+  if (!config || !config->model.program.empty() || config->data.is_table()) return config;
   const train::DataSource& data = **train::find_data(config->data.name);
   if (config->data.path.empty()) config->data.path = data.default_path;
   store::complete(*config, data.train_samples);
@@ -128,7 +183,8 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
   const auto data = train::find_data(config.data.name);
   const bool has_usual_data = data && (*data)->default_path == config.data.path;
   for (const auto& [key, path] : {std::pair{"model.program", config.model.program},
-                                  {"data.path", has_usual_data ? "" : config.data.path}}) {
+                                  {"data.path", has_usual_data ? "" : config.data.path},
+                                  {"data.target", config.data.target_file()}}) {
     if (path.empty() || names_key(args, key)) continue;
     return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
                 cat("if you trust it, add ", input_words(config),
@@ -142,6 +198,7 @@ Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
 
 Status check_data(const store::RunSpec& config) {
   if (!config.model.program.empty()) return {};
+  if (config.data.is_table()) return train::check_table_files(config);
   const train::DataSource& data = **train::find_data(config.data.name);
   const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
   const Status ok = train::check_files(config.data.name, path);
@@ -149,16 +206,31 @@ Status check_data(const store::RunSpec& config) {
 }
 
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Workers workers) {
+  const bool reads_saved_spec = args.config.empty() && !args.resume.empty();
+  std::optional<train::Schema> schema;
+  const auto defaults = [&](const store::RunSpec& given,
+                            const store::KeySet& keys) -> Result<std::vector<store::Override>> {
+    if (given.is_script()) return {};
+    if (auto ok = reads_saved_spec ? check_named_again(given, args) : Status{}; !ok)
+      return fail(ok.error());
+    // A user's model may be too small for two shards.
+    if (!given.model.program.empty()) return std::vector{store::Override{"cluster.servers", "1"}};
+    if (!names_table(given, keys)) return {};
+    return train::Table::load(given).map([&](const train::Table& table) {
+      schema = table.schema();
+      return table_defaults(given, keys, table.size(train::Split::Train));
+    });
+  };
   const auto check = [&](const store::RunSpec& config) -> Status {
     if (with_data && config.is_script()) {
       return fail(Code::InvalidArgument, "this run trains a script",
                   cat("type: paceline run --resume RUN ", config.model.name), "model.script");
     }
-    if (auto ok = args.config.empty() ? check_named_again(config, args) : Status{}; !ok) return ok;
     // A script's code may need workers that join later.
     if (auto ok = check_names(config, config.is_script() ? Workers::MayGrow : workers); !ok)
       return ok;
     if (config.is_lockstep()) return {};
+    if (auto ok = schema ? check_table_model(config, *schema, workers) : Status{}; !ok) return ok;
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
     if (!fits && workers == Workers::Fixed) return fail_at(fits.error(), "sync.policy");
     return with_data ? check_data(config) : Status{};
@@ -179,7 +251,8 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
   // later, and wins.
   if (args.code && trim(*args.code) != "none") implied.push_back({"sync.policy", "bsp", "--code"});
   return completed(args, std::move(implied), [&](const auto& overrides) {
-    return store::read_run_spec(file, overrides, check);
+    return file.empty() ? store::parse_run_spec("", "the command line", overrides, check, defaults)
+                        : store::read_run_spec(file, overrides, check, defaults);
   });
 }
 
@@ -206,6 +279,7 @@ void drop_programs_and_paths(store::RunSpec& spec) {
   std::erase_if(spec.run.id, [](char c) { return c == '/' || c == '\0'; });  // W&B names a folder.
   spec.model.program.clear();
   spec.data.path.clear();
+  if (spec.data.has_target_file()) spec.data.target.clear();
 }
 
 std::vector<std::string> program_with_arguments(const store::RunSpec& spec) {
@@ -227,12 +301,15 @@ std::string input_words(const store::RunSpec& spec) {
   std::vector<std::string> words;
   if (!spec.data.path.empty() && !has_usual_data)
     words = {"--data", launch::quoted(spec.data.path)};
+  if (spec.data.has_target_file())
+    words.push_back(cat("--target ", launch::quoted(spec.data.target)));
   if (has_program) words.push_back(cat("-- ", program_words(spec)));
   return join(words, " ");
 }
 
 bool names_key(const ConfigArgs& args, std::string_view key) {
   if (key == "data.path" && args.data) return true;
+  if (key == "data.target" && args.target) return true;
   if (key == "model.program" && !args.program.empty()) return true;
   return std::ranges::any_of(args.set, [&](const std::string& setting) {
     const auto override = store::parse_override(setting);
@@ -255,10 +332,15 @@ std::string runs_folder(const ConfigArgs& args, std::string otherwise) {
   return names_key(args, "run.dir") ? with_own_setting(args, "run.dir").run.dir : otherwise;
 }
 
+Result<store::RunSpec> written_spec(const ConfigArgs& args) {
+  const store::Override any_budget{"train.samples", "1"};
+  return store::read_run_spec(args.config, std::span(&any_budget, 1));
+}
+
 Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   std::string dir = store::RunSpec{}.run.dir;
   if (!args.config.empty() && !names_key(args, "run.dir")) {
-    const auto given = store::read_run_spec(args.config);
+    const auto given = written_spec(args);
     if (!given) return given;
     dir = given->run.dir;
   }

@@ -16,8 +16,9 @@ namespace paceline::launch {
 // Whether other machines may bring more workers than the spec names.
 enum class Workers : bool { Fixed, MayGrow };
 
-// Begins with the file args.config. Without a file it begins with the run that args.resume names.
-// If `with_data` is set, the files of the data set must exist and have the right sizes.
+// Begins with the file args.config. Without a file it begins with the run that args.resume names,
+// or else with the defaults. It reads a table whole, so a bad cell is an error before the run
+// starts. If `with_data` is set, the files of the data set must exist and have the right sizes.
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data = false,
                                    Workers workers = Workers::Fixed);
 // Begins with TOML text.
@@ -45,6 +46,8 @@ bool names_key(const ConfigArgs& args, std::string_view key);
 store::RunSpec with_own_setting(const ConfigArgs& args, std::string_view key);
 // Returns run.dir as --set gives it.
 std::string runs_folder(const ConfigArgs& args, std::string otherwise = store::RunSpec{}.run.dir);
+// Reads args.config alone. It ignores the budget, which may come from an option or from the data.
+Result<store::RunSpec> written_spec(const ConfigArgs& args);
 // Reads the whole spec of the run that args.resume names. Its run.resume is the folder with the
 // newest checkpoint, whichever host of that run has written it. The folder may be foreign, so the
 // spec has no program and no path of it.

@@ -34,9 +34,10 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
   return worker.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
 }
 
-std::string builtin_worker(const Programs& programs) {
+std::string builtin_worker(const store::RunSpec& spec, const Programs& programs) {
   const std::string with_libtorch = programs.paceline + "-worker";
-  return os::can_execute(with_libtorch) ? with_libtorch : programs.paceline + "-eigen-worker";
+  const bool uses_libtorch = !spec.data.is_table() && os::can_execute(with_libtorch);
+  return uses_libtorch ? with_libtorch : programs.paceline + "-eigen-worker";
 }
 
 }  // namespace
@@ -51,14 +52,24 @@ os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec
   if (node.role == Role::Server || node.role == Role::Backup)
     return {programs.paceline, {to_string(node.role), path, "--index", index}, log};
   const std::string program =
-      spec.model.program.empty() ? builtin_worker(programs) : spec.model.program;
-  if (node == kEvaluator) return {program, {path, "--evaluate"}, log};
-  if (!spec.is_script()) return {program, {path, "--index", index}, log};
+      spec.model.program.empty() ? builtin_worker(spec, programs) : spec.model.program;
+  const auto with_own_arguments = [&](std::vector<std::string> words) {
+    words.insert(words.end(), spec.model.arguments.begin(), spec.model.arguments.end());
+    return words;
+  };
+  if (node == kEvaluator) return {program, with_own_arguments({path, "--evaluate"}), log};
+  const std::string gpu = os::gpus_of(spawn.local, spec.cluster.workers);
+  if (!spec.is_script()) {
+    return {.program = program,
+            .arguments = with_own_arguments({path, "--index", index}),
+            .log = log,
+            .gpu = gpu};
+  }
   return {.program = program,
           .arguments = spec.model.arguments,
           .log = log,
           .embedded = settings_of(spawn, spec, folder, programs),
-          .gpu = os::gpus_of(spawn.local, spec.cluster.workers),
+          .gpu = gpu,
           .is_shown = spawn.is_main};
 }
 

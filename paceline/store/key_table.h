@@ -54,14 +54,39 @@ void each_key(C& config, const Visit& visit) {
             "Samples (for a script: batches) between two additional checkpoints. 0: none."},
         run.checkpoint_every_samples);
   visit(Key{"run.checkpoints", "Number of checkpoints to keep.", {1, 1e6}}, run.checkpoints);
-  visit(Key{"model.name", "One of `paceline list models`.", kName}, model.name);
+  visit(Key{"model.name",
+            "One of `paceline list models`, or hidden layer widths, as in `mlp:64,32`.", kName},
+        model.name);
   visit(Key{"model.program",
             "Your own worker program, with its own model and data. Empty: paceline-worker."},
         model.program);
   visit(Key{"model.script", "The script's name. `paceline run` sets it.", {}, false}, model.script);
-  visit(Key{"data.name", "One of `paceline list datasets`.", kName}, data.name);
-  visit(Key{"data.path", "Folder of the data set's files. Empty: the folder of its package."},
+  visit(Key{"data.name",
+            "One of `paceline list datasets`, or `table`, which `data.target` implies.", kName},
+        data.name);
+  visit(Key{"data.path",
+            "Your CSV or .npy file, your program's data, or the folder of a built-in data set. "
+            "Empty: the folder of its package."},
         data.path);
+  visit(Key{"data.target",
+            "Tables: the column to predict, or a .npy file with the targets.",
+            {},
+            data.is_table()},
+        data.target);
+  visit(
+      Key{"data.ignore", "Tables: columns to leave out, separated by commas.", {}, data.is_table()},
+      data.ignore);
+  visit(Key{"data.task",
+            "Tables: `classification` or `regression`. `auto`: classification for texts, or for at "
+            "most 20 different integers.",
+            {},
+            data.is_table()},
+        data.task);
+  visit(Key{"data.validation",
+            "Tables: share of the rows that are held out for the test metrics.",
+            {0, 0.9},
+            data.is_table()},
+        data.validation);
   visit(Key{"train.samples",
             "Budget of the run in samples (for a script: batches). Set this or `train.epochs`. 0: "
             "your script or program trains without a budget.",

@@ -193,6 +193,8 @@ Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
   if constexpr (std::same_as<T, TwoHosts>) return parse_one_of(key, word, {T::Both, T::First});
   if constexpr (std::same_as<T, SplitBatches>)
     return parse_one_of(key, word, {T::Auto, T::On, T::Off});
+  if constexpr (std::same_as<T, LearningTask>)
+    return parse_one_of(key, word, {T::Auto, T::Classification, T::Regression});
   if constexpr (std::same_as<T, core::Transport>)
     return parse_one_of(key, word, {T::Auto, T::Collective, T::Tls});
   if constexpr (std::same_as<T, Compression>)
@@ -268,10 +270,12 @@ class Reader {
   Reader(RunSpec base, std::string name) : config_(std::move(base)), name_(std::move(name)) {}
 
   Status read_file(std::string_view text);
-  Result<RunSpec> finish(std::span<const Override> overrides, const SpecCheck& check) &&;
+  Result<RunSpec> finish(std::span<const Override> overrides, const SpecCheck& check,
+                         const SpecDefaults& defaults = {}) &&;
 
  private:
   Status read_override(const Override& override);
+  Status read_defaults(const SpecDefaults& defaults);
   Status take(const std::string& key, const toml::node& node);
   Status take_table(const std::string& prefix, const toml::table& table);
   std::string location(const toml::node& node) const {
@@ -368,7 +372,22 @@ Status Reader::read_override(const Override& override) {
   if (auto ok = take(override.key, *parsed.table().get("value")); !ok) return ok;
   // An option for one kind of budget replaces the other kind.
   if (override.key == "train.samples") config_.train.epochs.reset();
-  if (override.key == "train.epochs") config_.train.samples.reset();
+  if (override.key == "train.epochs") {
+    config_.train.samples.reset();
+    locations_.erase("train.samples");
+  }
+  return {};
+}
+
+Status Reader::read_defaults(const SpecDefaults& defaults) {
+  KeySet given;
+  for (const auto& entry : locations_) given.insert(entry.first);
+  const auto values = defaults(config_, given);
+  if (!values) return fail(values.error());
+  for (const Override& value : *values) {
+    if (given.contains(value.key)) continue;
+    if (auto ok = read_override({value.key, value.value, name_}); !ok) return ok;
+  }
   return {};
 }
 
@@ -484,12 +503,14 @@ void resolve_policy_alias(std::string& spec) {
   spec.replace(0, spec.find(':'), full.substr(0, full.find(':')));
 }
 
-Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCheck& check) && {
+Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCheck& check,
+                               const SpecDefaults& defaults) && {
   for (const Override& override : overrides) {
     if (auto ok = read_override(override); !ok) return fail(ok.error());
   }
   // Gradient codes exist only on the parameter server.
   if (config_.is_lockstep() && config_.code.scheme != "none") config_.sync.policy = "bsp";
+  if (auto ok = defaults ? read_defaults(defaults) : Status{}; !ok) return fail(ok.error());
   resolve_policy_alias(config_.sync.policy);
   Status ok = check_train(config_);
   if (ok) ok = optim::check(config_.optimizer.config);
@@ -521,6 +542,11 @@ std::string_view to_string(SplitBatches split_batches) {
   return split_batches == SplitBatches::On ? "on" : "off";
 }
 
+std::string_view to_string(LearningTask task) {
+  if (task == LearningTask::Auto) return "auto";
+  return task == LearningTask::Regression ? "regression" : "classification";
+}
+
 RunSpec script_defaults() {
   RunSpec spec;
   spec.train.samples = 0;     // The run ends when the script does.
@@ -545,10 +571,11 @@ Result<Override> parse_override(std::string_view text) {
 }
 
 Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
-                               std::span<const Override> overrides, const SpecCheck& check) {
+                               std::span<const Override> overrides, const SpecCheck& check,
+                               const SpecDefaults& defaults) {
   Reader reader({}, name);
   if (auto ok = reader.read_file(text); !ok) return fail(ok.error());
-  return std::move(reader).finish(overrides, check);
+  return std::move(reader).finish(overrides, check, defaults);
 }
 
 Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,
@@ -557,7 +584,7 @@ Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,
 }
 
 Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides,
-                              const SpecCheck& check) {
+                              const SpecCheck& check, const SpecDefaults& defaults) {
   const auto unusable = [&](std::string what) {
     return wrong(std::move(what), "give the path of a TOML file", path);
   };
@@ -570,7 +597,7 @@ Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override>
   if (!file && !file.eof()) return unusable("the file cannot be read");
   text.resize(static_cast<std::size_t>(file.gcount()));
   if (text.size() > kMaxFileBytes) return unusable("the file is larger than a megabyte");
-  return parse_run_spec(text, path, overrides, check);
+  return parse_run_spec(text, path, overrides, check, defaults);
 }
 
 void complete(RunSpec& config, std::uint64_t dataset_size) {

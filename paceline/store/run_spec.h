@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -47,6 +48,10 @@ enum class SplitBatches : std::uint8_t { Auto, On, Off };
 std::string_view to_string(SplitBatches split_batches);
 std::string_view to_string(core::Transport transport);
 
+// What a model predicts from a table. With Auto, the target's values decide.
+enum class LearningTask : std::uint8_t { Auto, Classification, Regression };
+std::string_view to_string(LearningTask task);
+
 // Number of backups of each server.
 struct BackupCount {
   std::uint32_t count = 0;
@@ -67,7 +72,7 @@ struct RunSpec {
     bool operator==(const Run&) const = default;
   } run;
   struct Model {
-    std::string name = "cnn";
+    std::string name = "mlp";
     std::string program;  // The workers' program. If empty, they run paceline-worker.
     std::string script;   // The script, module or command that `program` runs, if any.
     // All arguments of `program` for a script. They may hold secrets, so they are never saved or
@@ -78,6 +83,14 @@ struct RunSpec {
   struct Data {
     std::string name = "fashion_mnist";
     std::string path;
+    // The remaining members describe a table: the user's CSV or .npy file.
+    std::string target;
+    std::string ignore;  // Columns, separated by commas.
+    LearningTask task = LearningTask::Auto;
+    double validation = 0.1;  // Share of the rows.
+    bool is_table() const { return name == "table"; }
+    bool has_target_file() const { return target.ends_with(".npy"); }
+    std::string target_file() const { return has_target_file() ? target : ""; }
     bool operator==(const Data&) const = default;
   } data;
   struct Train {
@@ -165,14 +178,19 @@ Result<Override> parse_override(std::string_view text);
 // error names the key in `where`.
 using SpecCheck = std::function<Status(const RunSpec&)>;
 
+// Some defaults depend on the data. A SpecDefaults gets the unchecked spec, and the keys that the
+// file or an override has set. Its values apply to all other keys.
+using KeySet = std::set<std::string>;
+using SpecDefaults = std::function<Result<std::vector<Override>>(const RunSpec&, const KeySet&)>;
+
 // Reads a TOML file. Any mistake gives Code::InvalidArgument, with file and line or the option in
 // `where`.
 Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override> overrides = {},
-                              const SpecCheck& check = {});
+                              const SpecCheck& check = {}, const SpecDefaults& defaults = {});
 // Does the same with TOML text, which errors call `name`.
 Result<RunSpec> parse_run_spec(std::string_view text, const std::string& name,
                                std::span<const Override> overrides = {},
-                               const SpecCheck& check = {});
+                               const SpecCheck& check = {}, const SpecDefaults& defaults = {});
 
 // Applies the overrides to a spec and checks the result. Errors call the spec `name`.
 Result<RunSpec> with_overrides(RunSpec spec, const std::string& name,

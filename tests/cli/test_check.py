@@ -34,7 +34,7 @@ def test_prints_a_configuration_that_says_the_same_again(paceline, config, tmp_p
     assert completed["train"]["samples"] == 150000
     assert completed["cluster"]["workers"] == 4
     assert completed["data"]["path"] == str(FASHION)
-    for word in ("4 workers", "2 servers", "4688 pushes", "105866 parameters", "elastic_bsp"):
+    for word in ("4 workers", "2 servers", "4688 pushes", "109386 parameters", "elastic_bsp"):
         assert word in done.out
     assert paceline("check", config(done.out)).out == done.out
 

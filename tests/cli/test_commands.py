@@ -15,6 +15,7 @@ COMMANDS = [
     "train",
     "run",
     "join",
+    "predict",
     "demo",
     "watch",
     "status",

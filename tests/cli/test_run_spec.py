@@ -9,7 +9,7 @@ import tomli
 SETTINGS = {
     "run.seed": 7, "run.dir": "elsewhere", "run.save_timeout": 11, "run.checkpoint_every": 12,
     "run.checkpoint_every_samples": 13, "run.checkpoints": 3,
-    "data.name": "mnist", "data.path": "/data",
+    "data.name": "mnist", "data.path": "/data", "data.ignore": "id", "data.task": "regression", "data.validation": 0.25,
     "train.samples": 1000, "train.target_accuracy": 0.5, "train.stop_at_target": True,
     "train.eval_every_samples": 14, "train.evaluate": True,
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
@@ -31,6 +31,7 @@ ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.
 OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
 OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would wait.
 OTHERS |= {"train.batch_size"}  # A script allows only 1.
+OTHERS |= {"data.target"}  # A script has no table. tests/e2e/test_tables.py resumes one.
 OTHERS |= {"sync.exact", "sync.force_sharing"}  # They exclude merges.
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}
 

@@ -165,8 +165,9 @@ int main(int argc, char** argv) {
     auto source = std::move(sources->gradients);
     if (exists(folder / "../../record"))
       source = std::make_unique<Recorder>(std::move(source), folder / "gradients");
+    const train::DataSource& data = *train::find_data(config.data.name).value();
     return runtime::WorkerParts{std::make_unique<Held>(std::move(source), folder / "../../hold"),
-                                train::find_data(config.data.name).value()->train_samples};
+                                data.train_samples, train::describe_inputs(data)};
   };
   return runtime::run_worker(folder, static_cast<std::uint32_t>(std::stoul(argv[3])), make_worker);
 }

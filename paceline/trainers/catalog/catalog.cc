@@ -14,12 +14,29 @@ namespace {
 
 void softmax(Network& net, std::int64_t classes) { net.flatten().dense("dense", classes); }
 
-void mlp_small(Network& net, std::int64_t classes) {
-  net.flatten().dense("dense1", 32).relu().dense("dense2", classes);
+auto mlp(std::vector<std::int64_t> widths) {
+  return [widths = std::move(widths)](Network& net, std::int64_t classes) {
+    net.flatten();
+    int number = 0;
+    for (const std::int64_t width : widths) net.dense(cat("dense", ++number), width).relu();
+    net.dense(cat("dense", ++number), classes);
+  };
 }
 
-void mlp(Network& net, std::int64_t classes) {
-  net.flatten().dense("dense1", 128).relu().dense("dense2", 64).relu().dense("dense3", classes);
+Result<std::vector<std::int64_t>> parse_widths(std::string_view text) {
+  constexpr std::uint64_t kMaxWidth = 1U << 14U;
+  constexpr std::size_t kMaxLayers = 100;
+  std::vector<std::int64_t> widths;
+  for (const std::string_view part : split(text, ',')) {
+    const std::uint64_t width = parse_uint(trim(part)).value_or(0);
+    if (width == 0 || width > kMaxWidth || widths.size() == kMaxLayers) {
+      return fail(Code::InvalidArgument,
+                  cat("expected layer widths such as 64,32, got '", text, "'"),
+                  cat("give at most ", kMaxLayers, " widths from 1 to ", kMaxWidth));
+    }
+    widths.push_back(static_cast<std::int64_t>(width));
+  }
+  return widths;
 }
 
 void lenet(Network& net, std::int64_t classes) {
@@ -160,7 +177,7 @@ Network& Network::residual(Network body, std::int64_t stride) {
 }
 
 Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classes) const {
-  constexpr std::int64_t kMax = 1 << 14;  // Beyond any real model, yet nothing overflows.
+  constexpr std::int64_t kMax = 1 << 16;  // Beyond any real model, yet nothing overflows.
   const auto sane = [](std::int64_t n) { return n >= 1 && n <= kMax; };
   if (!sane(image.channels) || !sane(image.height) || !sane(image.width) || !sane(classes)) {
     return fail(Code::InvalidArgument,
@@ -181,9 +198,9 @@ std::span<const Model> models() {
       {"softmax", "one dense layer: logistic regression of several classes", "Cox 1966",
        "synthetic", softmax},
       {"mlp_small", "dense 32, dense; ReLU between", "Rumelhart, Hinton and Williams 1986",
-       "synthetic", mlp_small},
-      {"mlp", "dense 128, dense 64, dense; ReLU between", "Rumelhart, Hinton and Williams 1986",
-       "mnist", mlp},
+       "synthetic", mlp({32})},
+      {"mlp", "dense 128, dense 64, dense; ReLU between. mlp:256,32 has other widths",
+       "Rumelhart, Hinton and Williams 1986", "mnist", mlp({128, 64})},
       {"lenet",
        "conv 6 and conv 16 (5x5, max pooling), dense 120, dense 84, dense; LeNet-5 with ReLU and "
        "max pooling in place of tanh and trained pooling",
@@ -223,6 +240,11 @@ Result<const Model*> find_model(std::string_view name) {
 
 Result<std::vector<Layer>> layers_of(std::string_view model, const Shape& image,
                                      std::int64_t classes) {
+  if (constexpr std::string_view kMlp = "mlp:"; model.starts_with(kMlp)) {
+    const auto widths = parse_widths(model.substr(kMlp.size()));
+    if (!widths) return fail(widths.error());
+    return Model{.name = std::string(model), .build = mlp(*widths)}.layers(image, classes);
+  }
   const auto found = find_model(model);
   return found ? (*found)->layers(image, classes) : fail(found.error());
 }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -49,7 +50,7 @@ struct Model {
   // Returns the layers for images of this shape. Images that are too small are an error.
   Result<std::vector<Layer>> layers(const Shape& image, std::int64_t classes) const;
   // layers() calls this to fill in a network.
-  void (*build)(class Network& network, std::int64_t classes);
+  std::function<void(class Network& network, std::int64_t classes)> build;
 };
 
 // Collects layers, following the shape through them. The first layer that the image is too small
@@ -84,6 +85,7 @@ class Network {
 std::span<const Model> models();
 // An error suggests the nearest name.
 Result<const Model*> find_model(std::string_view name);
+// Takes the name of a model, or the widths of hidden layers, as in "mlp:64,32".
 Result<std::vector<Layer>> layers_of(std::string_view model, const Shape& image,
                                      std::int64_t classes);
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <mutex>
+#include <optional>
 #include <utility>
 
 #include <Eigen/Core>
@@ -71,20 +72,111 @@ void fix_block_sizes() {
   std::call_once(once, [] { Eigen::setCpuCacheSizes(32 << 10, 512 << 10, 4 << 20); });
 }
 
+// The samples of an image set or a table.
+struct Examples {
+  std::uint64_t size = 0;
+  // Writes a sample's features. Returns its class, or the target of a regression.
+  std::function<float(std::uint64_t sample, float* features)> read;
+};
+
+Examples examples_of(const std::shared_ptr<const Dataset>& data) {
+  return {data->size(), [images = Images(data)](std::uint64_t sample, float* features) {
+            images.copy(sample, features);
+            return static_cast<float>(images.data().labels[sample]);
+          }};
+}
+
+Examples examples_of(const std::shared_ptr<const Table>& table, Split split) {
+  return {table->size(split), std::bind_front(&Table::read, table, split)};
+}
+
+// A loss function compares a network's outputs [rows, width] with the targets [rows].
+class Loss {
+ public:
+  virtual ~Loss() = default;
+  // Returns the sum of the losses. It replaces the outputs by the gradient of `share` times that
+  // sum.
+  virtual double differentiate(View outputs, const float* targets, float share) = 0;
+  // Returns nothing if the task has no accuracy.
+  virtual std::optional<Index> count_correct(const View& outputs, const float* targets) const = 0;
+};
+
+class SquaredError final : public Loss {
+ public:
+  double differentiate(View outputs, const float* targets, float share) override {
+    double loss = 0;
+    for (Index row = 0; row < outputs.rows(); ++row) {
+      const float error = outputs(row, 0) - targets[row];
+      loss += static_cast<double>(error) * static_cast<double>(error);
+      outputs(row, 0) = 2 * error * share;
+    }
+    return loss;
+  }
+
+  std::optional<Index> count_correct(const View&, const float*) const override { return {}; }
+};
+
+class CrossEntropy final : public Loss {
+ public:
+  // The outputs lie in an aligned and padded buffer.
+  double differentiate(View outputs, const float* targets, float share) override {
+    const Index rows = outputs.rows();
+    const Index classes = outputs.cols();
+    double loss = 0;
+    for (Index row = 0; row < rows; ++row) {
+      const float max = outputs(row, arg_max(outputs, row));
+      for (Index i = 0; i < classes; ++i) outputs(row, i) -= max;
+      loss -= static_cast<double>(outputs(row, static_cast<Index>(targets[row])));
+    }
+    auto all = Eigen::Map<Buffer, Eigen::AlignedMax>(outputs.data(), padded(rows * classes));
+    all = all.exp();
+    for (Index row = 0; row < rows; ++row) {
+      float sum = 0;
+      for (Index i = 0; i < classes; ++i) sum += outputs(row, i);
+      sums_[row] = sum;
+      const float factor = share / sum;
+      for (Index i = 0; i < classes; ++i) outputs(row, i) *= factor;
+      outputs(row, static_cast<Index>(targets[row])) -= share;
+    }
+    logs_ = sums_.log();
+    for (Index row = 0; row < rows; ++row) loss += static_cast<double>(logs_[row]);
+    return loss;
+  }
+
+  std::optional<Index> count_correct(const View& outputs, const float* targets) const override {
+    Index correct = 0;
+    for (Index row = 0; row < outputs.rows(); ++row) {
+      if (arg_max(outputs, row) == static_cast<Index>(targets[row])) ++correct;
+    }
+    return correct;
+  }
+
+ private:
+  // Returns the index of a row's first maximum. NaN counts as larger than any number.
+  static Index arg_max(const View& outputs, Index row) {
+    const auto less = [](float a, float b) { return a < b || (a == a && b != b); };
+    const float* const begin = outputs.data() + row * outputs.cols();
+    return std::max_element(begin, begin + outputs.cols(), less) - begin;
+  }
+
+  Buffer sums_ = Buffer::Ones(kRows);
+  Buffer logs_;
+};
+
 // Holds the layers, a data set and the work buffers. Only one thread at a time may use it.
 class DenseNetwork final : public core::GradientSource, public core::Evaluation {
  public:
-  DenseNetwork(std::span<const Layer> layers, std::shared_ptr<const Dataset> data,
+  DenseNetwork(std::span<const Layer> layers, Examples samples, std::unique_ptr<Loss> loss,
                std::uint64_t seed)
       : layers_(dense_layers(layers)),
         tensors_(train::tensors(layers)),
-        samples_(std::move(data)),
+        samples_(std::move(samples)),
+        loss_(std::move(loss)),
         seed_(seed),
         size_(layers_.back().bias + layers_.back().out),
         parameters_(Buffer::Zero(size_)),
         gradient_(Buffer::Zero(size_)),
-        images_(Buffer::Zero(kRows * layers_.front().in)),
-        sums_(Buffer::Ones(kRows)) {
+        features_(Buffer::Zero(kRows * layers_.front().in)) {
     fix_block_sizes();
     Index widest = 0;
     for (const DenseLayer& layer : layers_) {
@@ -104,37 +196,39 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     set_parameters(task.parameters);
     const float loss = differentiate(task);
     if (task.is_cancelled()) return fail(Code::Cancelled, "nobody wants this gradient any more");
-    const float* from = gradient_.data();
-    for (const auto& shard : task.gradient) {
-      std::copy_n(from, shard.size(), shard.begin());
-      from += shard.size();
-    }
+    task.write_gradient({gradient_.data(), parameter_count()});
     return core::GradientResult{.loss = loss};
   }
 
   Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
     set_parameters({&parameters, 1});
-    const std::uint64_t samples = samples_.data().size();
-    double loss = 0;
-    std::int64_t right = 0;
-    for (std::uint64_t from = 0; from < samples; from += kRows) {
-      const auto count = static_cast<Index>(std::min<std::uint64_t>(samples - from, kRows));
+    core::EvaluationResult result;
+    for (std::uint64_t from = 0; from < samples_.size; from += kRows) {
+      const auto count = static_cast<Index>(std::min<std::uint64_t>(samples_.size - from, kRows));
       for (Index row = 0; row < count; ++row) take(from + static_cast<std::uint64_t>(row), row);
-      loss += forward(count);
-      right += std::count(is_right_.begin(), is_right_.begin() + count, true);
+      const View outputs = forward(count);
+      if (const auto correct = loss_->count_correct(outputs, targets_.data()))
+        result.accuracy = result.accuracy.value_or(0) + static_cast<double>(*correct);
+      result.loss = result.loss.value_or(0) + loss_->differentiate(outputs, targets_.data(), 1);
     }
-    return core::EvaluationResult{
-        .accuracy = static_cast<double>(right) / static_cast<double>(samples),
-        .loss = loss / static_cast<double>(samples)};
+    if (result.accuracy) *result.accuracy /= static_cast<double>(samples_.size);
+    if (result.loss) *result.loss /= static_cast<double>(samples_.size);
+    return result;
   }
 
- private:
+  std::span<const float> predict(std::span<const float> features) {
+    PACELINE_CHECK(std::ssize(features) == layers_.front().in, "the features are the model's");
+    std::ranges::copy(features, features_.data());
+    return {forward(1).data(), static_cast<std::size_t>(layers_.back().out)};
+  }
+
   void set_parameters(std::span<const std::span<const float>> shards) {
     float* to = parameters_.data();
     for (const auto& shard : shards) to = std::ranges::copy(shard, to).out;
     PACELINE_CHECK(to == parameters_.data() + size_, "the vector is the model's");
   }
 
+ private:
   // Returns the mean loss over the samples and leaves its gradient in gradient_. The gradient is
   // incomplete if the task is cancelled.
   float differentiate(const core::GradientTask& task) {
@@ -146,28 +240,27 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
       const auto some = samples.first(std::min<std::size_t>(samples.size(), kRows));
       samples = samples.subspan(some.size());
       for (std::size_t i = 0; i < some.size(); ++i) take(some[i], static_cast<Index>(i));
-      loss += forward(static_cast<Index>(some.size()));
-      backward(task, static_cast<Index>(some.size()), share);
+      loss += loss_->differentiate(forward(std::ssize(some)), targets_.data(), share);
+      backward(task, std::ssize(some));
     }
     return static_cast<float>(loss * static_cast<double>(share));
   }
 
   void take(std::uint64_t sample, Index row) {
-    samples_.copy(sample, images_.data() + row * layers_.front().in);
-    chosen_[static_cast<std::size_t>(row)] = samples_.data().labels[sample];
+    targets_[static_cast<std::size_t>(row)] =
+        samples_.read(sample, features_.data() + row * layers_.front().in);
   }
 
   ConstView weight(const DenseLayer& layer) const {
     return {parameters_.data() + layer.weight, layer.out, layer.in};
   }
   ConstView input(std::size_t i, Index rows) const {
-    const Buffer& buffer = i == 0 ? images_ : outputs_[i - 1];
+    const Buffer& buffer = i == 0 ? features_ : outputs_[i - 1];
     return {buffer.data(), rows, layers_[i].in};
   }
 
-  // Leaves exp(logit - largest) in the last output and its sum over each row in sums_. Returns the
-  // sum of the losses.
-  double forward(Index rows) {
+  // Returns the outputs of the last layer.
+  View forward(Index rows) {
     for (std::size_t i = 0; i < layers_.size(); ++i) {
       const DenseLayer& layer = layers_[i];
       View out(outputs_[i].data(), rows, layer.out);
@@ -175,7 +268,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
       const float* bias = parameters_.data() + layer.bias;
       for (Index row = 0; row < rows; ++row) finish(&out(row, 0), bias, layer);
     }
-    return softmax(rows);
+    return {outputs_.back().data(), rows, layers_.back().out};
   }
 
   static void finish(float* values, const float* bias, const DenseLayer& layer) {
@@ -189,48 +282,9 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     }
   }
 
-  double softmax(Index rows) {
-    const Index classes = layers_.back().out;
-    float* values = outputs_.back().data();
-    double loss = 0;
-    for (Index row = 0; row < rows; ++row) {
-      const std::span<float> logits(values + row * classes, static_cast<std::size_t>(classes));
-      const auto largest = static_cast<std::size_t>(arg_max(logits));
-      const std::size_t label = chosen_[static_cast<std::size_t>(row)];
-      is_right_[static_cast<std::size_t>(row)] = largest == label;
-      const float most = logits[largest];
-      for (float& logit : logits) logit -= most;
-      loss -= static_cast<double>(logits[label]);
-    }
-    auto all = Eigen::Map<Buffer, Eigen::AlignedMax>(values, padded(rows * classes));
-    all = all.exp();
-    for (Index row = 0; row < rows; ++row) {
-      float sum = 0;
-      for (Index i = 0; i < classes; ++i) sum += values[row * classes + i];
-      sums_[row] = sum;
-    }
-    logs_ = sums_.log();
-    for (Index row = 0; row < rows; ++row) loss += static_cast<double>(logs_[row]);
-    return loss;
-  }
-
-  // Returns the index of the first maximum. NaN counts as larger than any number.
-  static std::ptrdiff_t arg_max(std::span<const float> values) {
-    const auto less = [](float a, float b) { return a < b || (a == a && b != b); };
-    return std::ranges::max_element(values, less) - values.begin();
-  }
-
-  // `share` is 1 / (samples in the whole batch).
-  void backward(const core::GradientTask& task, Index rows, float share) {
-    const Index classes = layers_.back().out;
-    const float* exps = outputs_.back().data();
-    float* delta = deltas_[0].data();
-    for (Index row = 0; row < rows; ++row) {
-      const float factor = share / sums_[row];
-      for (Index i = 0; i < classes; ++i)
-        delta[row * classes + i] = exps[row * classes + i] * factor;
-      delta[row * classes + chosen_[static_cast<std::size_t>(row)]] -= share;
-    }
+  // The last output holds the gradient of the loss.
+  void backward(const core::GradientTask& task, Index rows) {
+    std::copy_n(outputs_.back().data(), rows * layers_.back().out, deltas_[0].data());
     std::size_t at = 0;
     for (std::size_t i = layers_.size(); i-- > 0 && !task.is_cancelled(); at = 1 - at) {
       add_gradient(i, rows, deltas_[at]);
@@ -261,19 +315,24 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
 
   std::vector<DenseLayer> layers_;
   std::vector<Tensor> tensors_;
-  Images samples_;
+  Examples samples_;
+  std::unique_ptr<Loss> loss_;
   std::uint64_t seed_;
   Index size_;
   Buffer parameters_;
   Buffer gradient_;
-  Buffer images_;                // [kRows, pixels]
-  std::vector<Buffer> outputs_;  // per layer: [kRows, out], after its ReLU
-  Buffer sums_;
-  Buffer logs_;
-  std::array<Buffer, 2> deltas_;              // of a layer's output and of the one below
-  std::array<std::uint8_t, kRows> chosen_{};  // labels
-  std::array<bool, kRows> is_right_{};        // of the predictions
+  Buffer features_;               // [kRows, features]
+  std::vector<Buffer> outputs_;   // per layer: [kRows, out], after its ReLU
+  std::array<Buffer, 2> deltas_;  // of a layer's output and of the one below
+  std::array<float, kRows> targets_{};
 };
+
+template <typename LossFunction>
+core::Sources dense_sources(std::span<const Layer> layers, const Examples& train,
+                            const Examples& test, std::uint64_t seed) {
+  return {std::make_unique<DenseNetwork>(layers, train, std::make_unique<LossFunction>(), seed),
+          std::make_unique<DenseNetwork>(layers, test, std::make_unique<LossFunction>(), seed)};
+}
 
 }  // namespace
 
@@ -281,8 +340,23 @@ Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const 
                                   std::shared_ptr<const Dataset> test, std::uint64_t seed) {
   const auto layers = native_layers(model, train->shape, train->classes);
   if (!layers) return fail(layers.error());
-  return core::Sources{std::make_unique<DenseNetwork>(*layers, std::move(train), seed),
-                       std::make_unique<DenseNetwork>(*layers, std::move(test), seed)};
+  return dense_sources<CrossEntropy>(*layers, examples_of(train), examples_of(test), seed);
+}
+
+Result<core::Sources> table_sources(std::string_view model, std::shared_ptr<const Table> table,
+                                    std::uint64_t seed) {
+  const Schema& schema = table->schema();
+  const auto layers = native_layers(model, schema.input_shape(), schema.outputs());
+  if (!layers) return fail(layers.error());
+  const auto make =
+      schema.is_regression() ? dense_sources<SquaredError> : dense_sources<CrossEntropy>;
+  return make(*layers, examples_of(table, Split::Train), examples_of(table, Split::Test), seed);
+}
+
+Predictor make_predictor(std::span<const Layer> layers, std::span<const float> parameters) {
+  const auto network = std::make_shared<DenseNetwork>(layers, Examples{}, nullptr, 0);
+  network->set_parameters({&parameters, 1});
+  return std::bind_front(&DenseNetwork::predict, network);
 }
 
 Result<core::SourcesFactory> native_sources(std::string_view model, std::string_view data,

@@ -14,6 +14,7 @@ class Training:
 
     config: str
     data: str
+    target_file: str
     program: list[str]  # The user's worker program and its arguments. Empty for a built-in model.
     workers: int
     servers: int
@@ -22,13 +23,15 @@ class Training:
 
     def inputs(self) -> list[str]:
         """Returns the files and folders that each machine needs, as portable paths."""
-        return [portable(path) for path in [self.data, *self.program[:1]] if path]
+        return [portable(path) for path in [self.data, self.target_file, *self.program[:1]] if path]
 
     def words(self, locate: Callable[[str], str] = str) -> list[str]:
         """Returns the last words of `paceline train` or `join` on a machine. `locate` gives that machine's path of an input."""
         words = [f"--set=cluster.servers={self.servers}"]  # A machine that joins must allow a large number.
         if self.data:
             words.append(f"--data={locate(portable(self.data))}")
+        if self.target_file:
+            words.append(f"--target={locate(portable(self.target_file))}")
         if self.program:
             words += ["--", os.path.join(".", locate(portable(self.program[0]))), *self.program[1:]]
         return words

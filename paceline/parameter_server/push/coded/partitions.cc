@@ -88,7 +88,7 @@ Status check_encoded(std::span<const float> payload) {
   return fail(Code::InvalidArgument,
               "what this worker's finite gradients are encoded into is not finite; it would spoil "
               "the sum of all",
-              "a smaller optimizer.lr may help");
+              "if training has diverged, lower optimizer.lr");
 }
 
 }  // namespace paceline::core::ps::coded
