@@ -2,6 +2,7 @@
 #
 #   Paceline::sync       the policies and ZipLine
 #   Paceline::coding     the gradient codes
+#   Paceline::worker     paceline/worker.h: a worker with its own gradient, without LibTorch
 #   Paceline::paceline   everything without LibTorch: policies, optimizers, roles, simulator
 #   Paceline::train      the worker library, with LibTorch; there if it was built with it
 include(CMakePackageConfigHelpers)

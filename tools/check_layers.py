@@ -16,6 +16,7 @@ LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "report", "r
 CODES = {"algo/coding", "parameter_server/push/coded"}  # The roles see them only through parameter_server/push/codes.h.
 MAY_INCLUDE = {
     "base": set(),
+    "paceline": set(),  # The public header worker.h needs only the standard library.
     **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
     "core": PURE,
     # Neither engine includes the other.

@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <iostream>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -14,10 +15,23 @@ namespace paceline::runtime {
 namespace {
 
 constexpr std::string_view kHelp =
-    "RUN_FOLDER --index N     a worker of that run\n"
-    "RUN_FOLDER --evaluate    its evaluator\n"
+    "This is a worker program of Paceline. To train, type:\n"
     "\n"
-    "Started by `paceline train`, which hands it the job on standard input.\n";
+    "  paceline train [CONFIG] [OPTIONS] -- PROGRAM [ARGUMENTS...]\n"
+    "\n"
+    "That command starts the program in two ways:\n"
+    "\n"
+    "  PROGRAM RUN_FOLDER --index N [ARGUMENTS...]     a worker\n"
+    "  PROGRAM RUN_FOLDER --evaluate [ARGUMENTS...]    the evaluator\n";
+
+// The run's saved spec lacks the program's arguments, because they may hold secrets.
+template <typename Make>
+Make with_arguments(const Make& make, std::span<const std::string> arguments) {
+  return [&make, arguments](store::RunSpec config) {
+    config.model.arguments.assign(arguments.begin(), arguments.end());
+    return make(config);
+  };
+}
 
 }  // namespace
 
@@ -25,13 +39,15 @@ int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
   os::keep_freed_memory();  // Each step asks for the same large blocks, and fresh pages are slow.
   const std::vector<std::string> words(argv + 1, argv + argc);
   const bool has_folder = !words.empty() && !words[0].empty() && !words[0].starts_with("--");
-  if (has_folder && words.size() == 2 && words[1] == "--evaluate") {
-    return run_evaluator(words[0], program.make_evaluation);
+  if (has_folder && words.size() >= 2 && words[1] == "--evaluate") {
+    return run_evaluator(words[0],
+                         with_arguments(program.make_evaluation, std::span(words).subspan(2)));
   }
-  if (has_folder && words.size() == 3 && words[1] == "--index") {
+  if (has_folder && words.size() >= 3 && words[1] == "--index") {
     const std::optional<std::uint64_t> index = parse_uint(words[2]);
     if (index && *index <= ~std::uint32_t{0}) {
-      return run_worker(words[0], static_cast<std::uint32_t>(*index), program.make_worker);
+      return run_worker(words[0], static_cast<std::uint32_t>(*index),
+                        with_arguments(program.make_worker, std::span(words).subspan(3)));
     }
   }
   const bool asked = words.size() == 1 && words[0] == "--help";

@@ -2,10 +2,12 @@
 
 import json
 import re
+import shutil
 import subprocess
 
 import pytest
-from conftest import BUILD, ROOT
+from conftest import BUILD, DEADLINE, ROOT, wait_for
+from safetensors.numpy import load_file
 
 pytestmark = pytest.mark.full
 
@@ -67,6 +69,30 @@ def test_a_project_of_its_own_trains_its_own_model(tmp_path):
     assert summary["exit"] == "ok"
     assert summary["test_accuracy"] > 0.9
     assert summary["model"].endswith("my_worker")
+
+
+def test_a_project_without_libtorch_trains_its_own_gradient_on_two_hosts(tmp_path, hosts):
+    prefix, project = tmp_path / "prefix", tmp_path / "0"
+    run("cmake", "--install", BUILD, "--prefix", prefix)
+    shutil.copytree(ROOT / "examples/own_gradient", project)
+    source = project / "worker.cc"
+    check = '  if (run.arguments != std::vector<std::string>{"--own", "a b"}) throw std::runtime_error("wrong arguments");\n'
+    source.write_text(source.read_text().replace("  char comma;", f"{check}  char comma;"))
+    run("cmake", "-G", "Ninja", "-B", "build", f"-DCMAKE_PREFIX_PATH={prefix}", NO_EIGEN, cwd=project)
+    run("cmake", "--build", "build", cwd=project)
+    assert "TORCH" not in (project / "build/CMakeCache.txt").read_text()
+    shutil.copytree(project, tmp_path / "1")
+
+    paceline, inputs = prefix / "bin/paceline", ["--data", "points.csv", "--", "build/my_worker", "--own", "a b"]
+    with pytest.raises(AssertionError, match="the program threw an exception: wrong arguments"):
+        run(paceline, "train", "run.toml", *inputs[:-1], cwd=project)
+    first = hosts.start(0, project, paceline, "train", "run.toml", "--open", "--min-machines", 2, "--sync", "bsp", *inputs)
+    key = wait_for("an invitation", lambda: re.search(r"paceline join (\S+) ", (project / "err").read_text()))[1]
+    hosts.run(1, paceline, "join", key, *inputs, cwd=tmp_path / "1")
+    assert first.wait(DEADLINE) == 0, (project / "err").read_text()
+    steps = json.loads((project / "runs/latest/summary.json").read_text())["steps"]
+    assert len(steps) == 3 and min(steps) > 0
+    assert load_file(project / "runs/latest/checkpoints/final.safetensors")["parameters"] == pytest.approx([2, -3, 1], abs=0.01)
 
 
 def test_a_project_of_its_own_brings_its_own_policy(tmp_path):

@@ -6,6 +6,7 @@
 #include <map>
 #include <mutex>
 #include <new>
+#include <optional>
 #include <span>
 #include <type_traits>
 #include <utility>
@@ -35,8 +36,10 @@ const std::map<at::ScalarType, std::string>& type_names() {
   return names;
 }
 
+// Only these tensors may be copied through their pointer.
 bool is_plain(const at::Tensor& tensor) {
-  return tensor.scalar_type() == at::kFloat && tensor.is_contiguous();
+  return tensor.is_cpu() && tensor.layout() == at::kStrided && tensor.scalar_type() == at::kFloat &&
+         tensor.is_contiguous();
 }
 
 // LibTorch has no const tensors, so the caller must not write to a view of const values.
@@ -249,7 +252,8 @@ class FlatModel {
 void set_up_torch() {
   static std::once_flag once;
   std::call_once(once, [] {
-    at::globalContext().setDeterministicAlgorithms(true, /*warn_only=*/false);
+    // Some GPU kernels have no deterministic form. They warn instead of failing.
+    at::globalContext().setDeterministicAlgorithms(true, /*warn_only=*/true);
     // The deterministic mode fills new memory as a debugging aid. We overwrite that memory anyway.
     at::globalContext().setDeterministicFillUninitializedMemory(false);
   });
@@ -287,6 +291,9 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   explicit TorchTask(Task task) : task_(std::move(task)), model_(task_.tensors) {
     if (!task_.loss) return;
     initial_ = model_.get();
+    for (const NamedTensor& tensor : task_.tensors) {
+      if (tensor.value.defined() && !tensor.value.is_cpu()) gpu_ = tensor.value.device();
+    }
     // LibTorch calls a hook as soon as a parameter has its gradient, between two layers of the
     // backward pass.
     for (const NamedTensor& tensor : task_.tensors) {
@@ -313,15 +320,16 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
     auto result = at_border("computing a gradient", [&]() -> core::GradientResult {
       model_.set(what.parameters);
       if (task_.set_training) task_.set_training(true);
-      at::Generator chance = at::detail::getDefaultCPUGenerator();
-      chance.set_current_seed(what.seed);
+      seed_generators(what.seed);
       std::vector<std::int64_t> samples(what.samples.begin(), what.samples.end());
       const auto count = static_cast<std::int64_t>(samples.size());
       const at::Tensor loss = task_.loss(at::from_blob(samples.data(), {count}, at::kLong).clone());
       TORCH_CHECK(loss.defined() && loss.numel() == 1, "the loss must be one number, the mean");
       stop_if_cancelled();
       model_.begin_gradient();
-      backward_ = {.task = what.on_final ? &what : nullptr, .announced = model_.size()};
+      // A GPU calls the hooks on a thread of its own, and each copy would stall its queue.
+      const bool overlaps = what.on_final && loss.is_cpu() && !gpu_;
+      backward_ = {.task = overlaps ? &what : nullptr, .announced = model_.size()};
       loss.backward();
       const bool is_finite = model_.get_gradient(what.gradient, true) && backward_.is_finite;
       return {.loss = loss.item<float>(), .is_finite = is_finite};
@@ -358,6 +366,13 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
     backward_.task->on_final(backward_.announced);
   }
 
+  void seed_generators(std::uint64_t seed) const {
+    at::Generator(at::detail::getDefaultCPUGenerator()).set_current_seed(seed);
+    // A third party's device need not have a generator.
+    if (gpu_ && !gpu_->is_privateuseone())
+      at::Generator(at::globalContext().defaultGenerator(*gpu_)).set_current_seed(seed);
+  }
+
   void stop_if_cancelled() const {
     TORCH_CHECK(cancelled_ == nullptr || !*cancelled_, "nobody wants this gradient any more");
   }
@@ -369,6 +384,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   };
 
   Task task_;
+  std::optional<at::Device> gpu_;  // The model's device, unless that is the CPU.
   Backward backward_;
   FlatModel model_;
   std::vector<float> initial_;
@@ -398,9 +414,7 @@ Result<std::unique_ptr<core::GradientSource>> make_source(Task task) {
 }
 
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task) {
-  if (!task.evaluate) {
-    return fail(Code::InvalidArgument, "the task cannot be evaluated", "set Task::evaluate");
-  }
+  if (!task.evaluate) task.evaluate = [] { return core::EvaluationResult{}; };
   task.loss = nullptr;  // This releases the training data.
   return make(std::move(task));
 }

@@ -10,6 +10,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/core/gradient_source.h"
+#include "paceline/worker.h"
 
 // What a worker trains. Whoever writes a worker includes worker_main.h. This header sees only
 // LibTorch's tensors, because torch/torch.h takes half a minute to compile.
@@ -30,18 +31,20 @@ struct Task {
   //   - Other parameters are frozen: nothing changes them.
   //   - Buffers (batch norm's running statistics) are averaged over the workers by samples.
   //   - One tensor under two names (tied weights) is trained once and saved under both.
-  // All numbers travel as float32. Half precision and integers up to 2^24 stay exact; integers are
-  // rounded when they arrive. Double precision is rounded to float32.
+  // The tensors may be on one GPU. That has run only on a simulated device, never on a real GPU.
+  // All numbers are sent as float32. Half precision and integers up to 2^24 stay exact; integers
+  // are rounded when they arrive. Double precision is rounded to float32.
   std::vector<NamedTensor> tensors;
   // Like torch::nn::Module::train(). It gets true before a gradient and false before an evaluation.
   // It may be empty.
   std::function<void(bool on)> set_training = {};
   std::uint64_t samples = 0;  // Size of the training set.
-  // The mean loss over the samples, a scalar to differentiate. indices: int64 [n], each < samples.
+  // The mean loss over the samples, a scalar to differentiate. indices: int64 [n], each < samples,
+  // on the CPU.
   // May depend on the model, the samples and LibTorch's random numbers (dropout), which are seeded
   // for each batch: then equal seeds give equal runs.
   std::function<at::Tensor(const at::Tensor& indices)> loss;
-  // Measures the model on test data; only an evaluator needs it. Gradients are off.
+  // Measures the model on test data; it may be empty. Gradients are off.
   std::function<core::EvaluationResult()> evaluate = {};
   // Free text on how the model's inputs are made. The saved model keeps it.
   std::string inputs = {};
@@ -53,10 +56,7 @@ Result<Task> try_make(const std::function<Task()>& make);
 Result<std::unique_ptr<core::GradientSource>> make_source(Task task);
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(Task task);
 
-struct RunInfo {
-  std::uint64_t seed = 1;  // run.seed, which all processes of a run share.
-  bool evaluate = false;   // This process needs only Task::evaluate.
-};
+using worker::RunInfo;
 
 // The main function of a worker with a model and data of one's own. `paceline train` starts it
 // where the configuration says model.program. Everything random in `make` must follow from the

@@ -3,6 +3,7 @@
 #include <cmath>
 #include <filesystem>
 #include <limits>
+#include <map>
 #include <numeric>
 #include <stdexcept>
 #include <thread>
@@ -106,6 +107,24 @@ TEST(Task, OnlyWhatIsTrainedOrChangesHasAGradient) {
   EXPECT_EQ(small.frozen.min().item<double>(), 0.1);  // not the nearest float32
 }
 
+// tests/device/sim_device.cc reports each copy between the host and its simulated GPU.
+extern "C" void sim_device_start(void (*listener)(const char*, std::size_t, bool, void*));
+
+// The simulated GPU uses the host's memory, so a copy through a raw pointer would work there. Only
+// the missing transfers show it.
+TEST(Task, AModelOnAGpuIsCopiedByLibTorch) {
+  static std::map<std::string, std::size_t> moved;
+  sim_device_start([](const char* kind, std::size_t bytes, bool, void*) { moved[kind] += bytes; });
+  const at::Tensor weight = at::ones({3}).to(at::kPrivateUse1).set_requires_grad(true);
+  const auto loss = [&](const at::Tensor&) { return weight.mul(weight).sum(); };
+  const auto source =
+      make_source({.tensors = {{"weight", weight}}, .samples = 1, .loss = loss}).value();
+  moved.clear();
+  EXPECT_EQ(ask(*source, {1, 2, 3}, {0}), (Answer{14, {2, 4, 6}}));
+  EXPECT_EQ(moved["to device"], 3 * sizeof(float));
+  EXPECT_EQ(moved["to host"], 3 * sizeof(float));
+}
+
 // Whoever computes a batch, and after whatever else, drops the same numbers.
 TEST(Task, ChanceIsTheBatchsOwn) {
   Small one;
@@ -158,7 +177,8 @@ TEST(Task, RefusesWhatCannotBeTrained) {
   EXPECT_THAT(refusal({"wave", at::zeros({1}, at::kComplexFloat)}),
               HasSubstr("wave holds numbers"));
   EXPECT_FALSE(make_source(Task{}));
-  EXPECT_FALSE(make_evaluation(small.task()));
+  EXPECT_FALSE(
+      make_evaluation(small.task()).value()->evaluate(std::vector<float>(10)).value().loss);
 }
 
 // Of every kind of layer one.
@@ -334,7 +354,7 @@ TEST(Builtin, PairsShareDataAndGiveTheSameBitsOnEveryThread) {
       got = ask(*pair.gradients, parameters, {1, 2, 3, 4});
       for (std::size_t i = 0; i < parameters.size(); ++i) parameters[i] -= 0.1F * got.gradient[i];
     }
-    got.loss = static_cast<float>(pair.evaluation->evaluate(parameters).value().loss);
+    got.loss = static_cast<float>(pair.evaluation->evaluate(parameters).value().loss.value());
     EXPECT_EQ(at::get_num_threads(), 1);
   };
   std::vector<Answer> got(4);

@@ -1,13 +1,13 @@
 #include <utility>
 
-#include "paceline/runtime/worker_program.h"
+#include "paceline/trainers/custom/custom_model.h"
 #include "paceline/trainers/libtorch/task.h"
 
 namespace paceline::train {
 
 int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>& make) {
   const auto make_worker = [&make](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
-    auto task = try_make([&] { return make({config.run.seed, false}); });
+    auto task = try_make([&] { return make(worker::run_info(config, false)); });
     if (!task) return fail(task.error());
     runtime::WorkerParts parts{.dataset_size = task->samples, .inputs = task->inputs};
     auto source = make_source(std::move(*task));
@@ -17,7 +17,7 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
   };
   const auto make_evaluator =
       [&make](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
-    auto task = try_make([&] { return make({config.run.seed, true}); });
+    auto task = try_make([&] { return make(worker::run_info(config, true)); });
     if (!task) return fail(task.error());
     return make_evaluation(std::move(*task));
   };

@@ -1,0 +1,127 @@
+#include "paceline/trainers/custom/custom_model.h"
+
+#include <algorithm>
+#include <iostream>
+#include <set>
+#include <stdexcept>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/store/checkpoint.h"
+
+namespace paceline::worker {
+namespace {
+
+template <typename Value, typename Argument, typename Given>
+Result<Value> call_user(const std::function<Value(Argument)>& function, const Given& argument) {
+  try {
+    return function(argument);
+  } catch (const std::exception& error) {
+    return fail(Code::InvalidArgument, cat("the program threw an exception: ", error.what()));
+  } catch (...) {
+    return fail(Code::InvalidArgument, "the program threw an exception of an unknown type");
+  }
+}
+
+std::vector<Tensor> tensors_of(const Model& model) {
+  if (model.tensors.empty()) return {{.name = "parameters", .shape = {model.parameters.size()}}};
+  std::vector<Tensor> tensors;
+  for (const TensorInfo& tensor : model.tensors) tensors.push_back({tensor.name, tensor.shape});
+  return tensors;
+}
+
+Status check_model(const Model& model, const RunInfo& run) {
+  const auto wrong = [](std::string what, std::string fix) {
+    return fail(Code::InvalidArgument, std::move(what), std::move(fix));
+  };
+  if (model.parameters.empty()) return wrong("Model::parameters is empty", "give initial values");
+  if (run.is_evaluator) return {};
+  if (!model.gradient) return wrong("Model::gradient is empty", "give a function");
+  if (model.samples == 0)
+    return wrong("Model::samples is 0", "check --data, and how the program reads it");
+  if (const std::uint64_t count = float_count(tensors_of(model));
+      count != model.parameters.size()) {
+    return wrong(cat("Model::tensors has ", count, " values, but Model::parameters has ",
+                     model.parameters.size()),
+                 "fix the shapes");
+  }
+  std::set<std::string> names;
+  for (const TensorInfo& tensor : model.tensors) {
+    if (!names.insert(tensor.name).second)
+      return wrong(cat("two tensors are called '", tensor.name, "'"), "rename one");
+  }
+  return {};
+}
+
+class CustomModel final : public core::GradientSource, public core::Evaluation {
+ public:
+  explicit CustomModel(Model model) : model_(std::move(model)) {}
+
+  std::uint64_t parameter_count() const override { return model_.parameters.size(); }
+  std::vector<Tensor> tensors() const override { return tensors_of(model_); }
+  void initial_parameters(std::span<float> parameters) override {
+    std::ranges::copy(model_.parameters, parameters.begin());
+  }
+
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
+    parameters_.clear();
+    for (const auto shard : task.parameters)
+      parameters_.insert(parameters_.end(), shard.begin(), shard.end());
+    gradient_.assign(parameters_.size(), 0);
+    const auto loss =
+        call_user(model_.gradient, Batch{parameters_, task.samples, gradient_, task.seed});
+    if (!loss) return fail(loss.error());
+    task.write_gradient(gradient_);
+    return core::GradientResult{.loss = static_cast<float>(*loss)};
+  }
+
+  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
+    if (!model_.evaluate) return core::EvaluationResult{};
+    return call_user(model_.evaluate, parameters).map([](const Metrics& metrics) {
+      return core::EvaluationResult{.accuracy = metrics.accuracy, .loss = metrics.loss};
+    });
+  }
+
+ private:
+  Model model_;
+  std::vector<float> parameters_;
+  std::vector<float> gradient_;
+};
+
+}  // namespace
+
+runtime::WorkerProgram program_of(const std::function<Model(const RunInfo&)>& make) {
+  const auto checked_model = [make](const RunInfo& run) -> Result<Model> {
+    auto model = call_user(make, run);
+    if (auto ok = model ? check_model(*model, run) : Status{}; !ok) return fail(ok.error());
+    return model;
+  };
+  const auto make_worker = [=](const store::RunSpec& config) {
+    return checked_model(run_info(config, false)).map([](Model model) {
+      runtime::WorkerParts parts{.dataset_size = model.samples, .inputs = model.inputs};
+      parts.source = std::make_shared<CustomModel>(std::move(model));
+      return parts;
+    });
+  };
+  const auto make_evaluation = [=](const store::RunSpec& config) {
+    return checked_model(run_info(config, true))
+        .map([](Model model) -> std::unique_ptr<core::Evaluation> {
+          return std::make_unique<CustomModel>(std::move(model));
+        });
+  };
+  return {make_worker, make_evaluation};
+}
+
+int run(int argc, char** argv, const std::function<Model(const RunInfo&)>& make) {
+  return runtime::run_worker_program(argc, argv, program_of(make));
+}
+
+std::vector<float> load_parameters(const std::string& run_folder) {
+  const auto checkpoint = store::read_newest_checkpoint(
+      store::RunFolder{run_folder}.checkpoints(),
+      [](const Error& damage) { std::cerr << "paceline: " << to_string(damage) << '\n'; });
+  if (!checkpoint) throw std::runtime_error(to_string(checkpoint.error()));
+  return core::parameters_of(**checkpoint);
+}
+
+}  // namespace paceline::worker
