@@ -27,7 +27,7 @@ def table() -> str:
         [
             "Two or more unequal [cards](docs/how-to/two-gpus.md) or [machines](docs/how-to/machines.md)",
             "`paceline run --on gpubox train.py`",
-            fleet_figure("small Llama, unequal lengths", "1, 1, 1, 1/3") + ". DDP on the three equal ones should come close",
+            fleet_figure("small Llama, unequal lengths", "1, 1, 1, 1/3"),
         ],
         [
             "A batch that cannot be divided: [ElasticBSP](docs/how-to/pytorch.md#a-batch-that-cannot-be-divided)",
