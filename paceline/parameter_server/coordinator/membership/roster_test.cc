@@ -20,7 +20,7 @@ const std::vector<Tensor> kTensors = {
 };
 
 protocol::Join join(std::uint64_t process_id, const std::vector<Tensor>& tensors = kTensors) {
-  return {process_id, 1, 10, 100, tensors, "pixels / 255"};
+  return {process_id, 1, 10, 100, tensors};
 }
 
 class RosterTest : public ::testing::Test {
