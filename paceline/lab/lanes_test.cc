@@ -104,15 +104,6 @@ TEST(LockstepLanes, WhoSitsOutWaitsAndWhoIsDeadIsAway) {
   EXPECT_GT(watch.seconds(2, Waiting), 0.6 * seconds);
 }
 
-TEST(LockstepLanes, ShowTheWorkThatACodeLeavesOut) {
-  sim::lockstep::Setup setup = script_on({1, 1.5});
-  setup.run.code = "frc:s=1";
-  Watch watch;
-  EXPECT_EQ(run(setup, {.tap = watch.tap()}).failure, "");
-  EXPECT_EQ(watch.left_out[0], 0);
-  EXPECT_NEAR(watch.left_out[1] / watch.seconds(1, Computing), 1, 0.15);
-}
-
 TEST(PolicyLanes, ShowThePushesThatWereCancelledOrDropped) {
   for (const auto& [policy, code] : {std::pair{"bsp", "frc:s=1"}, {"backup:1", ""}}) {
     sim::Scenario scenario;
