@@ -56,7 +56,8 @@ def table(rows: Sequence[Row], results: Results) -> str:
     lines = []
     for row in rows:
         runs = {way: results.get(row.key(way), []) for way in WAYS}
-        lines.append([JOBS[row.job].title, row.steps, speeds(row), *map(cell, runs.values()), promise(runs["alone"], runs["paceline"])])
+        cells = [cell(runs[way]) if way in row.ways else "omitted" for way in WAYS]
+        lines.append([JOBS[row.job].title, row.steps, speeds(row), *cells, promise(runs["alone"], runs["paceline"])])
     return live.table(["job", "steps", "speeds of the machines", *WAYS.values(), "promise"], lines)
 
 
