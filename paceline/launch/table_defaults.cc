@@ -41,7 +41,7 @@ std::vector<store::Override> table_defaults(const store::RunSpec& given, const s
   // A small table overfits, so it needs more weight decay. The same value
   // would be far too large for an optimizer that adds the decay to the gradient.
   if (!keys.contains("optimizer.name") || given.optimizer.config.name == "adamw") {
-    const double decay = std::min(3.0, 1000 / static_cast<double>(rows));
+    const double decay = std::min(2.0, 600 / static_cast<double>(rows));
     defaults.push_back({"optimizer.weight_decay", significant(decay, 2)});
   }
   return defaults;
