@@ -254,7 +254,7 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
   EXPECT_THAT(report_text(runs), testing::HasSubstr("! at 2.0 s: other data"));
   EXPECT_THAT(report_text(runs), testing::HasSubstr("not exact: worker 1 on laptop has trained"));
   EXPECT_THAT(report_text(runs), testing::HasSubstr("box · laptop"));
-  EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("loss")));
+  EXPECT_THAT(report_text(runs), testing::Not(testing::HasSubstr("training loss")));
 }
 
 TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {

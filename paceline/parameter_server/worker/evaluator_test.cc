@@ -44,7 +44,7 @@ TEST_F(EvaluatorTest, MeasuresOneAfterTheOtherAndAnswersAgainWhenAsked) {
     parameters(0, number);
     EXPECT_THAT(all_of<Measure>(parameters(1, number)), SizeIs(number == 1 ? 1 : 0));
   }
-  const Outputs outputs = step(Measured{.number = 1, .accuracy = 0.5});
+  const Outputs outputs = step(Measured{.number = 1, .accuracy = 0.5, .loss = 0});
   EXPECT_THAT(sent<protocol::Evaluated>(outputs), ElementsAre(protocol::Evaluated{1, 10, 0.5, 0}));
   EXPECT_THAT(all_of<Measure>(outputs), SizeIs(1));
   EXPECT_THAT(sent<protocol::Evaluated>(evaluate(1)), SizeIs(1));

@@ -114,6 +114,7 @@ extern "C" void sim_device_start(void (*listener)(const char*, std::size_t, bool
 // the missing transfers show it.
 TEST(Task, AModelOnAGpuIsCopiedByLibTorch) {
   static std::map<std::string, std::size_t> moved;
+  c10::register_privateuse1_backend("sim");
   sim_device_start([](const char* kind, std::size_t bytes, bool, void*) { moved[kind] += bytes; });
   const at::Tensor weight = at::ones({3}).to(at::kPrivateUse1).set_requires_grad(true);
   const auto loss = [&](const at::Tensor&) { return weight.mul(weight).sum(); };
