@@ -40,11 +40,14 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     demo = [ROOT / "examples/demo.toml", "--set", "train.samples=640"]
     refused = subprocess.run([paceline, "train", *demo, "--set", "model.name=cnn"], capture_output=True, text=True, cwd=tmp_path, env=bare)
     assert refused.returncode == 5 and "make build" in refused.stderr
+    (tmp_path / "table.csv").write_text("x,size\n" + "1,small\n9,large\n" * 50)
     for words, expected in [
         (["sim", "--workers", 8, "--compare", "bsp,elastic_bsp", "--steps", 50], "elastic_bsp"),
         (["code", "--scheme", "ye_abbe", "-n", 6, "-s", 1, "-d", 3, "--size", 1000], "ye_abbe"),
         (["sim", "--train", "fashion_mnist", "--set", "train.epochs=0.1", "--report", "theses.html"], "accuracy"),
         (["train", *demo], "accuracy"),
+        (["train", "--data", "table.csv", "--target", "size"], "accuracy"),
+        (["predict", "latest", "table.csv"], "size\nsmall\nlarge\n"),
         (["demo", "--data", "generated", "--images", 256], "DynamicSSP"),
     ]:
         assert expected in run(paceline, *words, cwd=tmp_path, env=bare)
