@@ -146,7 +146,7 @@ std::string code_savings_note(const report::Json& summary) {
   const double saved = report::number(bytes, "saved").value_or(0);
   if (saved <= 0) return "The layers were too small for the low-rank code to save bytes.";
   const double uncoded = saved + report::number(bytes, "pushed").value_or(0);
-  return cat("The low-rank code made the uploaded gradients ", fixed(100 * saved / uncoded, 0),
+  return cat("The low-rank code made each uploaded gradient ", fixed(100 * saved / uncoded, 0),
              "% smaller.");
 }
 
