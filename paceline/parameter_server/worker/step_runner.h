@@ -23,6 +23,7 @@ class StepRunner {
   Cancelled cancel(Step step);
 
   Step next_step() const { return next_step_; }
+  bool has_next_lease() const { return leased_.contains(next_step_); }
   std::uint64_t last_count() const { return last_count_; }  // Samples of the step that began last.
   // The samples that a trainer may read ahead. The step of the result means nothing.
   protocol::Lease samples() const;

@@ -353,9 +353,11 @@ std::optional<Step> Worker::awaited_step() const {
   return stay_->steps.next_step();
 }
 
+// Parameters are due only with a lease. A worker without one waits for the policy, and asks only
+// the coordinator. Otherwise all workers at a barrier would poll all servers.
 void Worker::ask_servers_again() {
-  for (std::uint32_t s = 0; s < links_.size(); ++s)
-    stay_->shards.ask_again(s, false, awaited_step());
+  const std::optional<Step> due = stay_->steps.has_next_lease() ? awaited_step() : std::nullopt;
+  for (std::uint32_t s = 0; s < links_.size(); ++s) stay_->shards.ask_again(s, false, due);
 }
 
 void Worker::from_server(std::uint32_t server, const protocol::Pong& pong) {

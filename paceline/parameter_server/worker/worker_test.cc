@@ -186,6 +186,17 @@ TEST_F(WorkerTest, RepeatsEverLessOften) {
   EXPECT_LE(questions, 7U);
 }
 
+TEST_F(WorkerTest, PollsNoServerWhileThePolicyHoldsItBack) {
+  computing();
+  computed(0);
+  for (const std::uint32_t s : {0U, 1U}) step(from(server_node(s), protocol::PushAck{{{0}, 1, 0}}));
+  for (int i = 0; i < 10; ++i) {
+    for (const Send& send : all_of<Send>(tick())) EXPECT_EQ(send.to, kCoordinator);
+  }
+  lease(1);
+  EXPECT_THAT(receivers<protocol::Ping>(tick()), SizeIs(2)) << "its parameters are overdue now";
+}
+
 TEST_F(WorkerTest, AsksForParametersThatAreLostNotForThoseOnTheirWay) {
   welcome(1);
   servers_up();
