@@ -41,15 +41,15 @@ std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, s
 
 // The lanes are independent, so the compiler can use vectors without reordering a sum.
 PACELINE_VECTOR_CLONES
-double add_products(const float* a, const float* b, std::size_t size) {
+double add_squares(const float* values, std::size_t size) {
   constexpr std::size_t kLanes = 64;
   float lanes[kLanes] = {};
   std::size_t i = 0;
   for (; i + kLanes <= size; i += kLanes) {
-    for (std::size_t j = 0; j < kLanes; ++j) lanes[j] += a[i + j] * b[i + j];
+    for (std::size_t j = 0; j < kLanes; ++j) lanes[j] += values[i + j] * values[i + j];
   }
   double sum = 0;
-  for (; i < size; ++i) sum += static_cast<double>(a[i] * b[i]);
+  for (; i < size; ++i) sum += static_cast<double>(values[i] * values[i]);
   for (const float lane : lanes) sum += static_cast<double>(lane);
   return sum;
 }
@@ -76,13 +76,11 @@ bool is_finite(std::span<const float> values) {
   return largest(values.data(), values.size()) < kInfinity;
 }
 
-double sum_of_squares(std::span<const float> values) { return dot(values, values); }
-
-double dot(std::span<const float> a, std::span<const float> b) {
+double sum_of_squares(std::span<const float> values) {
   constexpr std::size_t kBlock = 1 << 16;  // A longer sum of floats would lose its small terms.
   double sum = 0;
-  for (std::size_t i = 0; i < a.size(); i += kBlock) {
-    sum += add_products(a.data() + i, b.data() + i, std::min(kBlock, a.size() - i));
+  for (std::size_t i = 0; i < values.size(); i += kBlock) {
+    sum += add_squares(values.data() + i, std::min(kBlock, values.size() - i));
   }
   return sum;
 }

@@ -13,6 +13,5 @@ bool copy_finite(std::span<const float> from, std::span<float> to);
 
 // Returns the square of the Euclidean norm. It is not finite if a number is not, or exceeds 1e18.
 double sum_of_squares(std::span<const float> values);
-double dot(std::span<const float> a, std::span<const float> b);  // Both have the same size.
 
 }  // namespace paceline

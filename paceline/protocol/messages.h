@@ -32,7 +32,7 @@ using MessageVariant =
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
                  BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket,
                  ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed,
-                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated>;
+                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated, ShardNorms>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

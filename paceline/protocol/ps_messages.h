@@ -295,13 +295,6 @@ struct Dropped {
   bool operator==(const Dropped&) const = default;
 };
 
-// The inner product with another push, over the trained parameters of one shard.
-struct InnerProduct {
-  PushId other;
-  double value = 0;
-  bool operator==(const InnerProduct&) const = default;
-};
-
 // A server tells the coordinator that it holds a push. Fields with the names of Push come from
 // there. `decided` and `repeated` save a separate Decided.
 struct Held {
@@ -312,7 +305,6 @@ struct Held {
   std::uint64_t failed = 0;
   double norm = 0;
   Reduction reduction = {};
-  std::vector<InnerProduct> products = {};  // With each held push, if both have a `max_norm`.
   bool operator==(const Held&) const = default;
 };
 
@@ -337,8 +329,11 @@ struct Update {
   float share = 0;                       // The update's share of its superstep's planned samples.
   std::optional<Backdating> backdating;  // Without it, the update is a usual step.
   std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
-  float gradient_scale = 1;                 // With the next one, the fields of optim::Clipping.
+  float max_norm = 0;                       // With the next one, the limits of Reduction.
   float max_value = 0;
+  std::optional<double> norm = {};  // Norm of the mean over all shards, if `max_norm` needs it.
+
+  bool lacks_norm() const { return max_norm > 0 && !norm; }
   bool operator==(const Update&) const = default;
 };
 // The coordinator sends each decision to all servers, numbered from 1. Servers carry decisions out
@@ -355,6 +350,15 @@ struct Decide {
   std::optional<Coding> recode = {};
   bool operator==(const Decide&) const = default;
 };
+// A server cannot carry out a decision while an update lacks its norm. It answers with its shard's
+// part of each norm. The coordinator adds the parts, and sends the decision again with the norms.
+struct ShardNorms {
+  std::uint64_t number = 0;          // Number of the decision.
+  std::vector<double> squares = {};  // [updates] 0 for an update that needs none.
+  bool operator==(const ShardNorms&) const = default;
+};
+inline constexpr double kMaxSquaredNorm = 1e100;  // No shard of finite floats reaches it.
+
 // A server reports that it has carried out all decisions up to `number`, unless a Held says so
 // soon.
 struct Decided {

@@ -169,6 +169,10 @@ inline std::string_view validate(const Update& update) {
   return require(update.largest <= update.weight && (update.largest > 0) == (update.weight > 0),
                  "a largest weight that does not fit the total weight");
 }
+inline std::string_view validate(const ShardNorms& norms) {
+  const auto fits = [](double square) { return square >= 0 && square <= kMaxSquaredNorm; };
+  return require(std::ranges::all_of(norms.squares, fits), "a norm out of range");
+}
 inline std::string_view validate(const Evaluated& evaluated) {
   const double accuracy = evaluated.accuracy.value_or(0);
   return require(accuracy >= 0 && accuracy <= 1, "an accuracy outside 0 to 1");

@@ -57,6 +57,20 @@ TEST(Coded, StragglersDoNotChangeABit) {
   EXPECT_EQ(coded_run.stats.version, 40U);
 }
 
+// The oracle clips the whole mean, and compares the parameters after each update.
+TEST(Coded, TheServersClipTheDecodedGradient) {
+  for (const char* code : {"", "frc:s=1", "ye_abbe:s=1,d=3", "lowrank", "lowrank(frc:s=1)"}) {
+    SCOPED_TRACE(code);
+    TestScenario scenario = coded(code, 4);
+    scenario.run.samples = 160;
+    scenario.tensors = {{12, 10}, {10, 8}};
+    scenario.parameter_count = 200;
+    const SimResult unclipped = run_well(scenario);
+    scenario.max_norm = 0.1F;
+    EXPECT_NE(run_well(scenario).parameters, unclipped.parameters);
+  }
+}
+
 TEST(Coded, WhoeverDiesIsNotMissed) {
   TestScenario scenario = coded("frc:s=1", 6);
   scenario.faults = {{.kind = Kind::Kill, .node = worker_node({0}), .step = 3},

@@ -28,6 +28,7 @@ for epoch in range(2):
             killed.touch()
             os.kill(os.getpid(), signal.SIGKILL)
         torch.nn.functional.cross_entropy(model(inputs), labels).backward()
+        torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
         optimizer.step()
         scheduler.step()
         optimizer.zero_grad()
@@ -66,6 +67,7 @@ for inputs in loader:
     optimizer.zero_grad()
     penalty = 1e-3 * (paceline.steps() >= 5) * model[1].weight.square().sum()  # Its gradient has full rank.
     (model(inputs).square().mean() + penalty).backward()
+    torch.nn.utils.clip_grad_norm_(model.parameters(), 0.05)
     optimizer.step()
 """
 

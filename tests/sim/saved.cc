@@ -73,7 +73,7 @@ PACELINE_STRUCT(ScriptOptions, reads_ahead, patience, epochs, max_steps, breaks_
 PACELINE_STRUCT(TestScenario, seed, policy, run, backups, parameter_count, tensors, dataset_size,
                 script, speeds, step_floor, evaluation, retry, give_up, start_within, start_at,
                 hosts, host_cuts, host_faults, agent_faults, agent, network, cuts, faults,
-                bad_worker, calm_from, reports_deaths, torn, may_fail, limit)
+                bad_worker, calm_from, reports_deaths, torn, may_fail, limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)

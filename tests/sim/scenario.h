@@ -83,6 +83,7 @@ struct TestScenario : Scenario {
   std::vector<Fault> faults;
   std::vector<HostFault> host_faults;
   std::optional<BadWorker> bad_worker;
+  float max_norm = 0;  // Limit to which the workers want each mean clipped, unless it is 0.
   // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
   // code other than 0 breaks promise 5.
   bool may_fail = false;

@@ -1,7 +1,9 @@
 #include "paceline/algo/optim/shard_optimizer.h"
 
 #include <algorithm>
+#include <functional>
 #include <limits>
+#include <numeric>
 
 #include "paceline/base/check.h"
 #include "paceline/base/copy.h"
@@ -92,6 +94,23 @@ void ShardOptimizer::move(std::size_t first, std::span<float> parameters,
     first += count;
     ++part;
   }
+}
+
+// The sum has double precision, so that the cuts between blocks and shards hardly change it.
+double ShardOptimizer::squared_norm(std::size_t first, std::span<const float> mean) const {
+  const auto square = [](float value) {
+    return static_cast<double>(value) * static_cast<double>(value);
+  };
+  double sum = 0;
+  for (auto part = std::ranges::upper_bound(parts_, first, {}, &Part::end); !mean.empty(); ++part) {
+    PACELINE_CHECK(part != parts_.end(), "the range lies in the shard");
+    const auto values = mean.first(std::min(mean.size(), part->end - first));
+    if (part->kind == TensorKind::Trained)
+      sum += std::transform_reduce(values.begin(), values.end(), 0.0, std::plus{}, square);
+    mean = mean.subspan(values.size());
+    first += values.size();
+  }
+  return sum;
 }
 
 template <typename Visit>

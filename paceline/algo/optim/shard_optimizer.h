@@ -50,6 +50,8 @@ class ShardOptimizer {
              std::span<const Hyperparameters> scheduled = {}, const Clipping& clipping = {});
   // Both spans start at element `first` of the shard.
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
+  // Returns the squared norm of the numbers that clipping affects. `mean` starts at `first`.
+  double squared_norm(std::size_t first, std::span<const float> mean) const;
 
   // ---- state for checkpoints
   // Returns the largest number of state vectors that any of the optimizers keeps.

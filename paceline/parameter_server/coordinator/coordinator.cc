@@ -414,6 +414,8 @@ void Coordinator::advance_move(const Input& input) {
   if (is_finished_) return;
   if (const auto* received = std::get_if<Received>(&input)) {
     if (std::holds_alternative<protocol::ShardState>(received->message)) on(*received);
+    // The checkpoint may wait behind an earlier update that lacks its norm.
+    if (std::holds_alternative<protocol::ShardNorms>(received->message)) on(*received);
   } else if (const auto* saved = std::get_if<Saved>(&input)) {
     if (!saved->problem.empty()) return stay(saved->problem);
     on(*saved);
@@ -482,6 +484,10 @@ void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Decided& decided) {
   log_.done(server, decided.number, decided.repeated);
+}
+
+void Coordinator::from_server(std::uint32_t server, const protocol::ShardNorms& norms) {
+  log_.take(server, norms);
 }
 
 void Coordinator::from_server(std::uint32_t server, const protocol::Pong& pong) {

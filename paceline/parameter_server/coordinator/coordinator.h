@@ -62,6 +62,7 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::Held& held);
   void from_server(std::uint32_t server, const protocol::Decide& decide);
   void from_server(std::uint32_t server, const protocol::Decided& decided);
+  void from_server(std::uint32_t server, const protocol::ShardNorms& norms);
   void from_server(std::uint32_t server, const protocol::Pong& pong);
   void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
   // Messages from a worker that has a slot.

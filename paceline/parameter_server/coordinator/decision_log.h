@@ -15,8 +15,12 @@ namespace paceline::core::ps {
 //
 // The log numbers a run's decisions, and holds each until every server has carried it out.
 //
-// Invariants: (1) a decision once numbered never changes; (2) a server that lacks one gets it
-// again, kRepeat after it was sent, whatever new ones come meanwhile.
+// Clipping needs the norm of a mean that no process sees whole. The servers answer such a decision
+// with their parts of the norm, and the log completes it. Until then no server has changed, so a
+// new coordinator has nothing to recover.
+//
+// Invariants: (1) a numbered decision never changes, except that it gets its norms once; (2) a
+// server that lacks one gets it again, kRepeat after it was sent, whatever new ones come meanwhile.
 class DecisionLog {
  public:
   static constexpr Duration kRepeat = std::chrono::milliseconds(1500);
@@ -26,6 +30,9 @@ class DecisionLog {
   // Numbers the decision, and sends it to all servers.
   const protocol::Decide& publish(protocol::Decide decide);
   std::uint64_t last() const { return last_; }  // 0 before the first decision.
+
+  // When all servers have answered, this sends the decision again, with its norms.
+  void take(std::uint32_t server, const protocol::ShardNorms& norms);
 
   // An earlier coordinator has numbered the decisions up to `last`. `done` has the last decision of
   // each server, and `missing` has the decisions that some server has not carried out.
@@ -48,6 +55,7 @@ class DecisionLog {
     std::uint64_t done = 0;
     std::uint64_t repeated = 0;
     Time sent{};  // Last time that it got its missing decisions, or carried one out.
+    protocol::ShardNorms norms = {};  // Its newest answer.
   };
   Outbox& out_;
   std::vector<Server> servers_;

@@ -28,7 +28,6 @@ struct PendingPush {
   Batch first = {};                 // Orders the pushes of an update, and names the superstep.
   double norm = 0;                  // See protocol::Push.
   protocol::Reduction reduction = {};
-  std::map<PushId, std::map<std::uint32_t, double>> products = {};  // By other push and server.
 
   bool is_complete() const { return std::ranges::find(is_held, false) == is_held.end(); }
   // The server holds the push. True: this report completes it, which happens once.

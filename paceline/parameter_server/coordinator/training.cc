@@ -279,7 +279,6 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
     pushes_.postpone(server, held);
     return false;
   }
-  for (const auto& [other, value] : held.products) push->products[other][server] = value;
   if (!push->hold(server)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);

@@ -2,9 +2,23 @@
 
 #include <algorithm>
 
-#include "paceline/parameter_server/coordinator/clipping.h"
-
 namespace paceline::core::ps {
+namespace {
+
+// The update clips the mean of its pushes, as their script would clip the gradient of one batch. A
+// single plain push brings its norm. For any other mean, DecisionLog gets the norm from the
+// servers.
+void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes) {
+  if (update.weight == 0) return;
+  for (const PendingPush& push : pushes) {
+    update.max_norm = std::max(update.max_norm, push.reduction.max_norm);
+    update.max_value = std::max(update.max_value, push.reduction.max_value);
+  }
+  if (update.max_norm > 0 && update.weights.size() == 1)
+    update.norm = std::max(pushes.front().norm, 0.0);
+}
+
+}  // namespace
 
 // If an update has m samples of a superstep that was planned to have M, it moves the model by m/M
 // of that superstep's steps. No update moves the model further than one step would.

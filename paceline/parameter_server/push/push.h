@@ -95,7 +95,6 @@ struct HeldPush {
   double norm = 0;
   Version version = 0;  // Version from which its worker started.
   protocol::Reduction reduction = {};
-  std::vector<protocol::InnerProduct> products = {};
   Time reported{};  // Time of the last report to the coordinator.
   Duration wait{};  // Delay until the next report. 0 before the first.
 };
@@ -143,13 +142,15 @@ class PushMerger {
   // Calls take() with the weighted mean of the update's gradients. It does so block by block, in
   // any order, and each number of the shard comes once. Blocks are small enough to stay in the
   // cache. `first` is the block's offset in the shard. `pushes` are in the order of the update,
-  // whose weight is above 0.
+  // whose weight is above 0. Clipping merges an update twice, and gets the same mean.
   using Take = std::function<void(std::size_t first, std::span<const float> mean)>;
   virtual Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                        const Take& take) = 0;
 
   // ---- Low-rank kinds decode before the decision, and sketches may need more than the pushes ----
 
+  // The shard has applied the mean, so the next pushes belong to the next version.
+  virtual void end_update() {}
   // Workers encode the next version with these ranks. The server sends them with the parameters.
   virtual std::vector<std::uint32_t> ranks() const { return {}; }
   // Takes a worker's answer. The server logs an error.

@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/server/parameter_shard.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "paceline/base/copy.h"
@@ -14,6 +15,13 @@ std::vector<optim::Hyperparameters> for_optimizer(
   for (const auto& [rate, optimizer, skipped] : groups)
     converted.push_back({rate, from_protocol(optimizer), skipped});
   return converted;
+}
+
+optim::Clipping clipping_of(const protocol::Update& update) {
+  constexpr double kEpsilon = 1e-6;  // As in torch.nn.utils.clip_grad_norm_.
+  const double scale =
+      update.norm ? static_cast<double>(update.max_norm) / (*update.norm + kEpsilon) : 1;
+  return {static_cast<float>(std::min(scale, 1.0)), update.max_value};
 }
 
 }  // namespace
@@ -45,6 +53,18 @@ Status ParameterShard::check(std::span<const protocol::Hyperparameters> hyperpar
   return optimizer_->check(for_optimizer(hyperparameters));
 }
 
+Result<double> ParameterShard::squared_norm(const protocol::Update& update,
+                                            std::span<const HeldPush* const> pushes,
+                                            PushMerger& merger) const {
+  double sum = 0;
+  if (update.weight == 0) return sum;
+  const auto add = [&](std::size_t first, std::span<const float> mean) {
+    sum += optimizer_->squared_norm(first, mean);
+  };
+  if (const Status merged = merger.merge(update, pushes, add); !merged) return fail(merged.error());
+  return std::isfinite(sum) ? sum : protocol::kMaxSquaredNorm;
+}
+
 Status ParameterShard::apply(const protocol::Update& update,
                              std::span<const HeldPush* const> pushes, PushMerger& merger,
                              bool will_be_sent) {
@@ -53,7 +73,7 @@ Status ParameterShard::apply(const protocol::Update& update,
   for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   optimizer_->begin(update.lr, update.share, {share, rate, behind}, for_optimizer(scheduled),
-                    {update.gradient_scale, update.max_value});
+                    clipping_of(update));
   const MutablePayload copy =
       will_be_sent ? pool_->take(parameters_.size() * sizeof(float)) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
@@ -61,6 +81,7 @@ Status ParameterShard::apply(const protocol::Update& update,
     optimizer_->move(first, moved, mean);
     if (copy) copy_to(moved, floats(copy).subspan(first).begin());
   });
+  if (merged) merger.end_update();
   snapshot_ = merged ? copy : nullptr;
   return merged;
 }

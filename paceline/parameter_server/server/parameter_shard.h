@@ -34,6 +34,9 @@ class ParameterShard {
 
   // Fails if the optimizers cannot make a step with the hyperparameters of a push.
   Status check(std::span<const protocol::Hyperparameters> hyperparameters) const;
+  // Returns this shard's part of the squared norm of the update's mean. It changes nothing.
+  Result<double> squared_norm(const protocol::Update& update,
+                              std::span<const HeldPush* const> pushes, PushMerger& merger) const;
   // Merges the pushes and moves the parameters in one pass over memory. With `will_be_sent`, the
   // same pass makes the next snapshot.
   Status apply(const protocol::Update& update, std::span<const HeldPush* const> pushes,

@@ -1,10 +1,8 @@
 #include "paceline/parameter_server/server/server.h"
 
 #include <algorithm>
-#include <cmath>
 #include <utility>
 
-#include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 
 namespace paceline::core::ps {
@@ -168,34 +166,8 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
                           message.norm, worker->version, message.reduction});
   ++held_count_;
-  multiply(worker->held.back());
   unreported_.push_back(push);
   follow();
-}
-
-// The coordinator needs these products to clip a mean (coordinator/clipping.h). Both pushes keep
-// theirs, because a backup may have received the two in the other order.
-void Server::multiply(HeldPush& push) {
-  const auto is_clipped = [&](const HeldPush& held) {
-    return held.reduction.max_norm > 0 && floats(held.payload).size() == configure_.count;
-  };
-  if (!is_clipped(push)) return;
-  for (HeldPush* const other : held_in_order()) {
-    if (other == &push || !is_clipped(*other)) continue;
-    double sum = 0;
-    std::size_t begin = 0;
-    for (const ShardPart& part : configure_.parts) {
-      if (part.kind == TensorKind::Trained) {
-        sum += dot(floats(push.payload).subspan(begin, part.count),
-                   floats(other->payload).subspan(begin, part.count));
-      }
-      begin += part.count;
-    }
-    if (!std::isfinite(sum)) continue;
-    std::erase_if(other->products, [&](const auto& old) { return find(old.other) == nullptr; });
-    other->products.push_back({push.push, sum});
-    push.products.push_back({other->push, sum});
-  }
 }
 
 // Lets the merger act, and reports the new pushes unless the merger holds them back.
@@ -217,7 +189,7 @@ void Server::report(HeldPush& held) {
   report_due_ = std::min(report_due_, out_.now() + held.wait);
   told_ = decided_;
   out_.send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
-                                         held.norm, held.reduction, held.products});
+                                         held.norm, held.reduction});
 }
 
 void Server::report_again() {
@@ -256,7 +228,24 @@ void Server::take(NodeId from, const protocol::Decide& decide) {
   if (from != kCoordinator || !initialised_ || decide.number > decided_ + 1) return;
   coordinator_.is_led = true;
   if (decide.number <= decided_) return tell_decided();  // The answer was lost.
+  if (std::ranges::any_of(decide.updates, &protocol::Update::lacks_norm)) return measure(decide);
   if (carry_out(decide)) follow();
+}
+
+// Sends the coordinator this shard's part of the norms that the decision lacks.
+void Server::measure(const protocol::Decide& decide) {
+  if (measured_.updates != decide.updates) {
+    measured_ = {decide.updates, std::vector<double>(decide.updates.size())};
+    for (std::size_t i = 0; i < decide.updates.size(); ++i) {
+      const protocol::Update& update = decide.updates[i];
+      if (!update.lacks_norm()) continue;
+      const auto square = pushes_of(update).and_then(
+          [&](const auto& pushes) { return shard_.squared_norm(update, pushes, *merger_); });
+      if (!square) return fail(ExitCode::Bug, to_string(square.error()));
+      measured_.squares[i] = *square;
+    }
+  }
+  out_.send(kCoordinator, protocol::ShardNorms{decide.number, measured_.squares});
 }
 
 // Each Held message also acknowledges the decisions so far. So the server sends Decided only on a
@@ -338,18 +327,23 @@ protocol::Register Server::registration() const {
   return server;
 }
 
-// Returns false if the server has failed.
-bool Server::apply(const protocol::Update& update, bool is_sent) {
+Result<std::vector<const HeldPush*>> Server::pushes_of(const protocol::Update& update) {
   std::vector<const HeldPush*> pushes;
   for (const PushId& push : update.pushes) {
     pushes.push_back(find(push));
-    if (pushes.back() == nullptr) {
-      fail(ExitCode::Bug, cat("told to apply a push that is not here: ", to_string(push)));
-      return false;
-    }
+    if (pushes.back() != nullptr) continue;
+    return paceline::fail(Code::NotFound,
+                          cat("told to apply a push that is not here: ", to_string(push)));
   }
+  return pushes;
+}
+
+// Returns false if the server has failed.
+bool Server::apply(const protocol::Update& update, bool is_sent) {
   ++version_;
-  if (const Status applied = shard_.apply(update, pushes, *merger_, is_sent); !applied) {
+  const Status applied = pushes_of(update).and_then(
+      [&](const auto& pushes) { return shard_.apply(update, pushes, *merger_, is_sent); });
+  if (!applied) {
     fail(ExitCode::Bug, to_string(applied.error()));
     return false;
   }

@@ -89,8 +89,9 @@ class Server {
 
   HeldPush* find(const PushId& push);
   std::vector<HeldPush*> held_in_order();
-  void multiply(HeldPush& push);
+  Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
   void forget(const PushId& push);
+  void measure(const protocol::Decide& decide);
   bool carry_out(const protocol::Decide& decide);
   bool recode(const protocol::Coding& coding);
   bool apply(const protocol::Update& update, bool is_sent);
@@ -131,6 +132,12 @@ class Server {
   std::deque<protocol::Decide> last_;     // Decisions that other servers may not have yet.
   protocol::RunProgress first_progress_;  // Progress before the first decision.
   std::uint64_t repeated_ = 0;
+  // The last answer of measure(). The coordinator may repeat its question during a long sum.
+  struct Measurement {
+    std::vector<protocol::Update> updates;
+    std::vector<double> squares;
+  };
+  Measurement measured_;
 
   WorkerTable<WorkerPushes> workers_;
   std::size_t held_count_ = 0;

@@ -77,6 +77,22 @@ TEST_F(ServerTest, HoldsAPushReportsItAndAppliesItWhenTold) {
   EXPECT_EQ(server_.held(), 0U);
 }
 
+TEST_F(ServerTest, ClipsAMeanOnlyWhenItKnowsTheNormOverAllShards) {
+  begin({id(0, 0), id(1, 0)});
+  give(id(0, 0), {6, 0});
+  give(id(1, 0), {0, 8});
+  protocol::Update clipped = update({id(0, 0), id(1, 0)}, 1);
+  clipped.max_norm = 500;
+  for (int repetition = 0; repetition < 2; ++repetition) {
+    EXPECT_THAT(sent<protocol::ShardNorms>(decide({.updates = {clipped}})),
+                ElementsAre(protocol::ShardNorms{2, {25}}));
+  }
+  EXPECT_THAT(parameters(), ElementsAre(1, 2));
+  clipped.norm = 1000;
+  decide({.updates = {clipped}});
+  EXPECT_THAT(parameters(), ElementsAre(-0.5F, 0));
+}
+
 TEST_F(ServerTest, DecisionsAreCarriedOutInOrderEachOnce) {
   begin({id(0, 0), id(1, 0)});
   give(id(0, 0), {1, 1});

@@ -125,8 +125,7 @@ class PolicyBackend:
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
         report_difference = functools.partial(self.report, Effect.DIFFERENCE)
         self._push = Push(self._library, replica, report_difference, overlaps=not settings.code)
-        if not settings.code:  # The servers cannot tell the norm of a gradient from its code words.
-            self._push.take_over_clipping()
+        self._push.take_over_clipping()
         self._guard = WeightGuard(replica.model, self._library.paceline_policy_read, report_difference)
         self._own_weights = replica.model.sample(2)
         progress = replica.progress

@@ -7,6 +7,7 @@
 #include "tests/sim/checked_hosts.h"
 #include "tests/sim/checked_run.h"
 #include "tests/sim/ps/audit.h"
+#include "tests/sim/ps/clipping_trainer.h"
 #include "tests/sim/ps/sources.h"
 
 namespace paceline::sim {
@@ -281,6 +282,10 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   // ---- scripts
 
   std::unique_ptr<core::ps::Trainer> make_trainer(Pid pid) override {
+    return std::make_unique<ClippingTrainer>(make_model_or_script(pid), test_.max_norm);
+  }
+
+  std::unique_ptr<core::ps::Trainer> make_model_or_script(Pid pid) {
     if (!test_.script) return Cluster::make_trainer(pid);
     auto script = std::make_unique<Script>(test_, node_of(pid).index, scaled_);
     processes_[pid].script = script.get();

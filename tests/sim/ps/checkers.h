@@ -184,6 +184,7 @@ class UpdateChecker {
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
   std::string adopt(const core::ps::Server& server, std::uint32_t index, Moment& moment);
+  std::string clip(const protocol::Update& update, std::vector<float>& mean) const;
   void move(const std::vector<float>& mean, const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
   // Counts the samples of the first `workers` workers in a superstep.

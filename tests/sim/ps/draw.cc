@@ -376,7 +376,11 @@ void draw_bad_worker(TestScenario& scenario) {
 
 }  // namespace
 
-TestScenario draw_sound_workers(std::uint64_t seed) { return Drawer(seed).draw(); }
+TestScenario draw_sound_workers(std::uint64_t seed) {
+  TestScenario scenario = Drawer(seed).draw();
+  if (Rng(seed).stream("clipping").chance(1, 4)) scenario.max_norm = 1;
+  return scenario;
+}
 
 TestScenario draw_scenario(std::uint64_t seed) {
   TestScenario scenario = draw_sound_workers(seed);
@@ -397,7 +401,7 @@ std::string describe(const TestScenario& scenario) {
              scenario.network.duplication.of, " %, reordering ", scenario.network.reordering.of,
              " %, ", scenario.cuts.size(), " cuts, ", scenario.faults.size(), " faults",
              describe_hosts(scenario), scenario.bad_worker ? ", a bad worker" : "",
-             scenario.may_fail ? ", may fail" : "");
+             scenario.max_norm > 0 ? ", clipping" : "", scenario.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim

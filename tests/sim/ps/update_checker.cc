@@ -25,6 +25,12 @@ float ratio(std::uint64_t a, std::uint64_t b) {
   return static_cast<float>(static_cast<double>(a) / static_cast<double>(b));
 }
 
+// A decision is sent again when it has got its norms. A wrong norm shows in the parameters.
+protocol::Decide without_norms(protocol::Decide decide) {
+  for (protocol::Update& update : decide.updates) update.norm.reset();
+  return decide;
+}
+
 }  // namespace
 
 UpdateChecker::UpdateChecker(const TestScenario& scenario, core::GradientSource& source,
@@ -245,7 +251,8 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   if (decide.number == 0 || decide.number > decides_.size() + 1) {
     return cat("promise 2: decision ", decide.number, " after ", decides_.size());
   }
-  const bool is_known = decide.number <= decides_.size() && decides_[decide.number - 1] == decide;
+  const bool is_known =
+      decide.number <= decides_.size() && decides_[decide.number - 1] == without_norms(decide);
   if (is_known && (!is_new_coordinator_ || decide.number <= std::ranges::max(decided_))) return {};
   if (std::exchange(is_new_coordinator_, false)) {
     if (std::ranges::max(decided_) >= decide.number) {
@@ -260,7 +267,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
     return cat("promise 2: decision ", decide.number, " is not what it was");
   }
   if (!decides_.empty()) skipped_ = decides_.back().progress.samples_skipped;
-  decides_.push_back(decide);
+  decides_.push_back(without_norms(decide));
   for (const protocol::Update& update : decide.updates) {
     if (std::string wrong = apply(update); !wrong.empty()) return wrong;
   }
@@ -466,6 +473,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
   if (!code_) {
     for (float& value : mean) value /= ratio(samples, largest);
   }
+  if (std::string wrong = clip(update, mean); !wrong.empty()) return wrong;
   const std::vector<float> before = is_low_rank_ ? parameters_ : std::vector<float>();
   if (samples > 0) move(mean, update);
   float& moved = moved_[version_ + 1];
@@ -604,6 +612,20 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
   }
   if (error <= 1e-5 * std::max(1e-3, size)) return {};
   return cat("promise 7: the decoded mean is off by ", error, ", the gradients are up to ", size);
+}
+
+// Does what torch.nn.utils.clip_grad_norm_ does. The norm of a single push comes from its worker,
+// which sums with less precision.
+std::string UpdateChecker::clip(const protocol::Update& update, std::vector<float>& mean) const {
+  if (scenario_.max_norm == 0) return {};
+  double square = 0;
+  for (const float value : mean) square += std::pow(static_cast<double>(value), 2);
+  const double norm = update.norm.value_or(std::sqrt(square));
+  if (std::abs(norm - std::sqrt(square)) > 1e-4 * norm + 1e-12)
+    return cat("promise 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);
+  const double scale = std::min(1.0, static_cast<double>(scenario_.max_norm) / (norm + 1e-6));
+  for (float& value : mean) value *= static_cast<float>(scale);
+  return {};
 }
 
 void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {

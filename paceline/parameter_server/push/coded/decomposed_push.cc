@@ -91,10 +91,13 @@ class DecompositionMerger final : public PushMerger {
       return fail(Code::InvalidArgument, "told to apply a sum of decompositions that is not there");
     }
     sum_.take_mean(update, take);
+    return {};
+  }
+
+  void end_update() override {
     for (const std::uint32_t tensor : *sum_.outcome()) tracker_.fail(tensor, updates_);
     ++updates_;
     stage_ = Stage::Collecting;
-    return {};
   }
 
  private:

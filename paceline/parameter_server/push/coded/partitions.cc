@@ -64,6 +64,9 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
     computed.findings = result->findings;
     // The servers merge them alike, so the result does not depend on who is late.
     merge_hyperparameters(computed.hyperparameters, result->hyperparameters);
+    protocol::Reduction& limits = computed.reduction;
+    limits.max_norm = std::max(limits.max_norm, result->reduction.max_norm);
+    limits.max_value = std::max(limits.max_value, result->reduction.max_value);
     const double weight =
         static_cast<double>(optim::weight_of(size, std::min(compute.batch, compute.count)));
     for (std::uint32_t c = 0; c < components_; ++c) weights_[h * components_ + c] *= weight;

@@ -33,8 +33,8 @@ class ShardSum {
   // The other methods require !is_busy(). The decoder may outlive this object.
   void decode(Decoder decoder, Words words, Outbox& out);
   const Outcome& outcome() const { return state_->outcome; }
-  // Turns the sum into the update's mean, and hands it out as PushMerger::merge() does.
-  void take_mean(const protocol::Update& update, const PushMerger::Take& take);
+  // Hands out the update's mean, as PushMerger::merge() does.
+  void take_mean(const protocol::Update& update, const PushMerger::Take& take) const;
 
  private:
   // The compute thread owns this while `is_busy`.

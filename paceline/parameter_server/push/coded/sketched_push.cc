@@ -114,9 +114,12 @@ class SketchMerger final : public PushMerger {
       return fail(Code::InvalidArgument, "told to apply a sum of sketches that is not there");
     }
     sum_.take_mean(update, take);
+    return {};
+  }
+
+  void end_update() override {
     stage_ = Stage::Collecting;
     shard_.begin(shard_.version + 1, tracker_.at(shard_.version + 1));
-    return {};
   }
 
   bool holds_back() const override { return is_decodable_ && stage_ != Stage::Complete; }
