@@ -30,7 +30,7 @@ struct PushId {
 // The leader numbers the hosts in the order in which they join. It never uses a number twice.
 using HostId = std::uint32_t;
 
-enum class Role : std::uint8_t { Coordinator, Server, Worker, Evaluator, Backup };
+enum class Role : std::uint8_t { Coordinator, Server, Worker, Evaluator };
 
 // A node is one process of the run.
 struct NodeId {
@@ -42,7 +42,6 @@ struct NodeId {
 inline constexpr NodeId kCoordinator{Role::Coordinator, 0};
 inline constexpr NodeId kEvaluator{Role::Evaluator, 0};
 constexpr NodeId server_node(std::uint32_t index) { return {Role::Server, index}; }
-constexpr NodeId backup_node(std::uint32_t index) { return {Role::Backup, index}; }
 constexpr NodeId worker_node(WorkerId worker) { return {Role::Worker, worker.value}; }
 
 std::string to_string(WorkerId worker);     // "2"

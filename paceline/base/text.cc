@@ -147,8 +147,6 @@ std::string to_string(Role role) {
       return "worker";
     case Role::Evaluator:
       return "evaluator";
-    case Role::Backup:
-      return "backup";
   }
   return "unknown";
 }

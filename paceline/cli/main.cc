@@ -431,7 +431,7 @@ int main(int argc, char** argv) {
   using paceline::Role;
   std::string folder;
   std::uint32_t index = 0;
-  for (const Role role : {Role::Coordinator, Role::Server, Role::Backup}) {
+  for (const Role role : {Role::Coordinator, Role::Server}) {
     commands.push_back({to_string(role),
                         "paceline train demo.toml",
                         "Internal: a process of a run.",

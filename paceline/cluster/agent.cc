@@ -44,7 +44,7 @@ ClusterMap first_map(const Options& options, Offer first, std::string token,
   map.token = std::move(token);
   map.owner_key = std::move(owner_key);
   map.engine = options.engine;
-  if (map.engine == Engine::ParameterServer) map.shards = place_shards(map, options.servers);
+  if (map.engine == Engine::ParameterServer) map.shards = place_shards(map, options);
   return map;
 }
 
@@ -246,7 +246,7 @@ void Agent::Impl::follow_map() {
   }
   if (is_overruled) start_anew();
   if (!has_changed) return;
-  announce(shown_, map, parts_.self, turn_);
+  announce(shown_, map, parts_);
   shown_ = map;
   may_start_ |= map.leader != parts_.self;
   plan_soon();

@@ -15,12 +15,6 @@
 // lost report or a new leader needs no special case.
 namespace paceline::core::agent {
 
-enum class Backups : std::uint8_t {
-  Off,
-  Auto,  // Each shard has a backup as soon as another host can hold it.
-  On,    // Each shard has a backup, on its own host if there is no other one.
-};
-
 // All agents of a run have the same options, except for the seed and the secret.
 // store::agent_options() makes them from a RunSpec.
 struct Options {
@@ -28,10 +22,8 @@ struct Options {
   bool evaluates = false;
   bool is_resumed = false;  // The run begins from a checkpoint, which only the first host has.
   Engine engine = Engine::ParameterServer;
-  std::uint32_t servers = 1;  // Minimum for a run under a policy.
-  Backups backups = Backups::Off;
-  bool can_have_backups = true;  // False for a low-rank code.
-  bool has_code = false;
+  std::uint32_t servers = 1;
+  std::uint32_t server_hosts = 1;
   std::uint32_t min_machines = 1;
   bool trusts_all = true;  // Otherwise only the first host votes, leads and holds shards.
   bool both_go_on = true;  // The rule for a run that has never had more than two hosts.

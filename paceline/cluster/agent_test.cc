@@ -10,10 +10,10 @@ namespace paceline::core::agent {
 namespace agent_test {
 
 using namespace std::chrono_literals;
+using testing::ElementsAre;
 using testing::HasSubstr;
 
-const Options kScript{
-    .is_script = true, .engine = Engine::ParameterServer, .backups = Backups::Auto};
+const Options kScript{.is_script = true, .engine = Engine::ParameterServer};
 const Signalled kCtrlC{ExitCode::Interrupted, "Ctrl+C"};
 constexpr NodeId worker(std::uint32_t rank) { return worker_node({rank}); }
 
@@ -26,13 +26,12 @@ std::vector<What> told(const Rig::Process* process) {
   return found;
 }
 
-// Returns a run that trains, with a synced backup of each shard if it has several hosts.
+// Returns a run that trains.
 Rig training(std::uint32_t hosts, Options options = kScript) {
   options.min_machines = hosts;
   Rig rig(options, hosts);
   rig.trains = true;
   rig.run(2s);
-  rig.replicate(0);
   return rig;
 }
 
@@ -214,16 +213,15 @@ TEST(AgentTest, ALostShardRollsBackUntilTheBudgetIsUsedUp) {
 
 TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
   Rig rig = training(3);
-  ASSERT_EQ(rig.map(0).shards.size(), 3U);
   const ClusterMap before = rig.map(0);
   const ChildId script = rig.find(1, worker(2))->spawn.child;
   rig.hosts[0].is_off = true;
   rig.run(5s);
   const HostId leader = rig.map(1).leader;
   ASSERT_NE(leader, 0U);
-  EXPECT_FALSE(rig.find(leader, kCoordinator)->spawn.coordinator.rolls_back);
-  EXPECT_EQ(rig.map(1).generation, before.generation);
-  EXPECT_EQ(told<TakeOver>(rig.find(1, server_node(0))).size(), 1U);
+  EXPECT_TRUE(rig.find(leader, kCoordinator)->spawn.coordinator.rolls_back);
+  EXPECT_EQ(rig.map(1).generation, before.generation + 1);
+  EXPECT_THAT(rig.map(1).shards, ElementsAre(leader));
   EXPECT_EQ(rig.find(1, worker(2))->spawn.child, script);
 
   rig.say(leader, worker(2 * leader), ActsAsMain{});
@@ -240,32 +238,31 @@ TEST(AgentTest, OthersGoOnSoonAfterTheFirstHostIsSwitchedOff) {
   EXPECT_FALSE(rig.hosts[3 - leader].exit->has_finished) << "it cannot know how the script ends";
 }
 
-TEST(AgentTest, AServerHearsOfADroppedBackupOnlyAfterTheCommit) {
-  Rig rig = training(3);
-  const std::uint64_t copy = rig.map(0).shards[1].synced;
-  rig.hosts[1].side = 1;
-  rig.say(1, server_node(1), Replicated{false, copy});
-  rig.run(2s);
-  EXPECT_TRUE(told<BackupDropped>(rig.find(1, server_node(1))).empty());
-  rig.hosts[1].side = 0;
-  rig.run(2s);
-  EXPECT_EQ(told<BackupDropped>(rig.find(1, server_node(1))).at(0).copy, copy);
-  const std::uint64_t generation = rig.map(0).generation;
-  rig.end(1, server_node(1), 0, 9);
-  EXPECT_EQ(rig.map(0).generation, generation + 1) << "nobody promotes a stale backup";
+// Lets a coordinator that is asked to move the servers write its checkpoint, and end.
+bool finish_move(Rig& rig, HostId leader) {
+  const Rig::Process* const coordinator = rig.find(leader, kCoordinator);
+  if (coordinator == nullptr || told<StopRequested>(coordinator).empty()) return false;
+  if (!told<StopRequested>(coordinator).back().stays) return false;
+  rig.say(leader, kCoordinator, Stop{.successor = Successor::Generation});
+  rig.end(leader, kCoordinator, 0);
+  return true;
 }
 
 TEST(AgentTest, HostsAndTheirLeaderLeaveWithoutLosingAShard) {
   Rig rig = training(4);
-  const std::uint64_t generation = rig.map(0).generation;
   rig.hosts[0].is_off = true;
-  rig.run(6s);
+  rig.run(8s);
+  std::uint64_t generation = rig.map(1).generation;
   const HostId first = rig.map(1).leader;
   const HostId stays = first == 1 ? 2 : 1;
   for (const HostId leaves : {first, 6 - first - stays}) {
     rig.give(leaves, kCtrlC);
-    for (int i = 0; i < 5; ++i) {
-      rig.replicate(stays);
+    for (int i = 0; i < 8; ++i) {
+      if (finish_move(rig, rig.map(stays).leader)) {
+        ++generation;
+        EXPECT_NE(rig.find(rig.map(stays).leader, kCoordinator), nullptr);
+        EXPECT_TRUE(leaves != first || rig.map(stays).leader == first) << "it has the checkpoint";
+      }
       rig.run(1s);
     }
     EXPECT_EQ(exit_of(rig, leaves), ExitCode::Interrupted);
@@ -393,7 +390,7 @@ TEST(AgentTest, CtrlCEndsEveryHostWhateverHasHappened) {
     Rig rig = training(count);
     for (int i = 0; i < 25; ++i) {
       const auto id = static_cast<HostId>(rng.between(0, count - 1));
-      const NodeId node{static_cast<Role>(rng.between(0, 4)),
+      const NodeId node{static_cast<Role>(rng.between(0, 3)),
                         static_cast<std::uint32_t>(rng.between(0, 2))};
       const auto what = rng.between(0, 19);
       if (what == 0) rig.hosts[id].is_off = true;
@@ -401,7 +398,6 @@ TEST(AgentTest, CtrlCEndsEveryHostWhateverHasHappened) {
       if (what == 2) rig.give(id, Asked{100U + static_cast<unsigned>(i), Remove{cat(id)}});
       if (what > 2 && what < 8) rig.hosts[id].side = static_cast<int>(rng.between(0, 1));
       if (what >= 8 && rig.find(id, node) != nullptr) rig.end(id, node, 0, 9);
-      rig.replicate(id);
       rig.run(std::chrono::milliseconds(rng.between(1, 8000)));
     }
     for (HostId id = 0; id < count; ++id) rig.give(id, kCtrlC);
@@ -425,18 +421,25 @@ TEST(AgentTest, CtrlCEndsEveryHostWhateverHasHappened) {
   }
 }
 
-TEST(AgentTest, MoreHostsGetShardsByWayOfACheckpoint) {
+TEST(AgentTest, HostsThatComeAndGoTouchNoServer) {
   Rig rig = training(1);
-  rig.join(0, "1");
-  rig.join(0, "2");
-  EXPECT_EQ(rig.ask(0, Admit{Rig::offer("2"), "token"}).map->hosts.size(), 3U);
+  const ChildId server = rig.find(0, server_node(0))->spawn.child;
+  for (const char* const name : {"1", "2", "3"}) rig.join(0, name);
+  EXPECT_EQ(rig.ask(0, Admit{Rig::offer("2"), "token"}).map->hosts.size(), 4U);
   rig.run(20s);
-  EXPECT_TRUE(told<StopRequested>(rig.find(0, kCoordinator)).at(0).stays);
-  EXPECT_EQ(rig.map(0).shards.size(), 1U);
-  rig.say(0, kCoordinator, Stop{.successor = Successor::Generation});
-  rig.end(0, kCoordinator, 0);
-  rig.run(2s);
-  EXPECT_EQ(rig.find(0, kCoordinator)->spawn.coordinator.servers, 3U);
+  rig.hosts[1].is_off = true;
+  rig.run(40s);
+  EXPECT_FALSE(finish_move(rig, 0));
+  EXPECT_EQ(rig.find(0, server_node(0))->spawn.child, server);
+}
+
+TEST(AgentTest, MoreHostsGetShardsOnRequestByWayOfACheckpoint) {
+  Rig rig = training(1, {.server_hosts = 3});
+  for (const char* const name : {"1", "2", "3"}) rig.join(0, name);
+  rig.run(20s);
+  EXPECT_THAT(rig.map(0).shards, ElementsAre(0, 0, 0));
+  EXPECT_TRUE(finish_move(rig, 0));
+  EXPECT_THAT(rig.map(0).shards, ElementsAre(0, 1, 2));
 }
 
 TEST(AgentTest, RestartedAgentsDoNotUseUpTheRanks) {
@@ -457,7 +460,7 @@ TEST(AgentTest, AHostSpeaksOnlyForItself) {
   const auto below = [&](int end) { return static_cast<std::uint32_t>(rng.between(0, end - 1)); };
   for (std::uint64_t number = 1000; number < 1300; ++number) {
     HostReport report{.number = number, .term = before.stamp.term};
-    report.workers = {{{static_cast<Role>(below(5)), below(7)}, WorkerReport::State::Gone, number}};
+    report.workers = {{{static_cast<Role>(below(4)), below(7)}, WorkerReport::State::Gone, number}};
     report.servers = {{.index = below(3), .generation = before.generation, .death = Death{1}}};
     report.script_end = report.stop = RunEnd{static_cast<ExitCode>(below(256)), "a lie"};
     rig.give(0, Heard{1, report});
@@ -470,11 +473,9 @@ TEST(AgentTest, AHostSpeaksOnlyForItself) {
 
 TEST(AgentTest, ALeaderThatLiesStartsNoFurtherProcessesAndKeepsTheOwner) {
   using Lie = void (*)(ClusterMap&);
-  const Lie lies[] = {
-      [](ClusterMap& map) { map.find(1)->offer.workers = 4; },
-      [](ClusterMap& map) { map.owner_key = "the liar"; },
-      [](ClusterMap& map) { map.shards.assign(kMaxAutoShards + 1, {.primary = 1}); },
-      [](ClusterMap& map) { map.shards.assign(kMaxAutoShards + 1, {.backup = 1}); }};
+  const Lie lies[] = {[](ClusterMap& map) { map.find(1)->offer.workers = 4; },
+                      [](ClusterMap& map) { map.owner_key = "the liar"; },
+                      [](ClusterMap& map) { map.shards.assign(2, 1); }};
   for (const Lie lie : lies) {
     Rig rig = training(2);
     const std::size_t started = rig.hosts[1].children.size();

@@ -20,8 +20,6 @@ struct Notes {
     child.stop = Stop{exit_code_of(cannot.error), to_string(cannot.error)};
   }
   void operator()(const Stop& stop) const { child.stop = stop; }
-  void operator()(const Replicated& replicated) const { child.replicated.push_back(replicated); }
-  void operator()(const HandsOver&) const { child.hands_over = true; }
   void operator()(const WorkerRefused& refused) const { child.refusal = refused; }
   void operator()(const ScriptEnded& ended) const { child.script_end = ended.exit_code; }
   void operator()(const ActsAsMain&) const { child.acts_as_main = child.is_main; }
@@ -61,10 +59,10 @@ bool Children::is_free(NodeId node) {
   });
 }
 
-void Children::spawn(Spawn spawn, Life life) {
+void Children::spawn(Spawn spawn) {
   spawn.child = ++last_id_;
   children_[spawn.node] = {.id = spawn.child,
-                           .life = life,
+                           .generation = spawn.generation,
                            .since = turn_.now,
                            .heard = turn_.now,
                            .is_main = spawn.is_main,
@@ -89,11 +87,6 @@ void Children::dismiss(NodeId node) {
   children_.erase(node);
 }
 
-void Children::rename(NodeId from, NodeId to, Life life) {
-  children_[to] = {.id = children_.at(from).id, .life = life, .since = turn_.now};
-  children_.erase(from);
-}
-
 std::optional<NodeId> Children::node_of(ChildId id) const {
   const auto found =
       std::ranges::find_if(children_, [&](const auto& each) { return each.second.id == id; });
@@ -106,7 +99,6 @@ std::optional<NodeId> Children::note(const ChildSaid& said) {
   Child& child = children_.at(*node);
   child.heard = turn_.now;
   std::visit(Notes{child}, said.event);
-  if (node->role != Role::Server) child.replicated.clear();
   return node;
 }
 

@@ -11,20 +11,12 @@
 
 namespace paceline::core::agent {
 
-// Identifies which process of a node the map wants. If the map names another Life than the running
-// child has, the agent replaces that child.
-struct Life {
-  std::uint64_t generation = 0;
-  std::uint64_t number = 0;  // ClusterMap::coordinator, Shard::takeovers or Shard::backups.
-  bool operator==(const Life&) const = default;
-};
-
 // The state of one child process, collected from its events.
 struct Child {
   ChildId id = 0;
-  Life life;
-  Time since{};  // Time at which it got its role.
-  Time heard{};  // Time of its last message.
+  std::uint64_t generation = 0;  // As in Spawn.
+  Time since{};                  // Time of its start.
+  Time heard{};                  // Time of its last message.
   bool listens = false;
   std::optional<Stop> stop = {};  // Set if its role has ended, or could not start.
   std::optional<ChildEnded> ended = {};
@@ -32,10 +24,6 @@ struct Child {
   // ---- a coordinator
   std::shared_ptr<const RunStats> stats = {};
   std::optional<ModelSaved> saved = {};
-
-  // ---- a server
-  std::vector<Replicated> replicated = {};  // Servers empties this in the same step.
-  bool hands_over = false;
 
   // ---- a worker
   bool is_main = false;
@@ -65,11 +53,10 @@ class Children {
   // Returns true if the node has no child, and its former process has let go of its socket.
   bool is_free(NodeId node);
 
-  void spawn(Spawn spawn, Life life);
+  void spawn(Spawn spawn);
   void tell(NodeId node, Command command);  // Does nothing without a living child.
   void kill(NodeId node);                   // The child stays in the table, and will have ended.
   void dismiss(NodeId node);                // Kills the child, and forgets it.
-  void rename(NodeId from, NodeId to, Life life);
 
   // Returns the child's node, or null if it was dismissed.
   std::optional<NodeId> note(const ChildSaid& said);

@@ -17,9 +17,8 @@ std::optional<HostId> place_of(const ClusterMap& map, NodeId node) {
     });
     return found == map.hosts.end() ? std::nullopt : std::optional(found->id);
   }
-  if (node.index >= map.shards.size()) return std::nullopt;
-  if (node.role == Role::Server) return map.shards[node.index].primary;
-  return node.role == Role::Backup ? map.shards[node.index].backup : std::nullopt;
+  if (node.role != Role::Server || node.index >= map.shards.size()) return std::nullopt;
+  return map.shards[node.index];
 }
 
 }  // namespace
@@ -60,7 +59,7 @@ std::vector<Machine> ClusterMap::machines(HostId here) const {
     if (!stopping)
       machine.checkpoint = host.id == here ? host.offer.checkpoint : offered_checkpoint(host);
     for (std::uint32_t index = 0; index < shards.size(); ++index) {
-      if (shards[index].primary == host.id) machine.servers.push_back(index);
+      if (shards[index] == host.id) machine.servers.push_back(index);
     }
   }
   return all;

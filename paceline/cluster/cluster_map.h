@@ -49,11 +49,10 @@ struct Host {
   Offer offer;
   std::uint32_t first_worker = 0;  // Lowest rank of its workers.
   Presence presence = Presence::Active;
-  bool is_trusted = false;  // It may vote. With an address it may also lead, and hold shards.
-  bool votes = false;       // Changed only by Consensus.
-  bool is_unfit = false;    // Its servers keep failing, so it gets no more shards.
-  std::optional<bool> is_slow = {};  // See rate_hosts(). Null until the run has measured it.
-  bool has_restarted = false;        // It is lost, and its machine has joined as a new host.
+  bool is_trusted = false;     // It may vote. With an address it may also lead, and hold shards.
+  bool votes = false;          // Changed only by Consensus.
+  bool is_unfit = false;       // Its servers keep failing, so it gets no more shards.
+  bool has_restarted = false;  // It is lost, and its machine has joined as a new host.
   bool operator==(const Host&) const = default;
 };
 
@@ -65,20 +64,6 @@ inline std::uint64_t offered_checkpoint(const Host& host) {
   const bool is_usable = host.is_trusted && !is_expelled(host) && !host.offer.address.empty();
   return is_usable ? host.offer.checkpoint : 0;
 }
-
-// Server i runs on the host `primary`, and its backup on the host `backup`.
-struct Shard {
-  HostId primary = 0;
-  std::optional<HostId> backup = {};
-  // A server numbers each copy of its shard that it sends to a backup. This is the number of the
-  // copy since which the backup has every acknowledged update. With 0 the backup is out of sync,
-  // and the server does not wait for it.
-  std::uint64_t synced = 0;
-  std::uint64_t takeovers = 0;  // Number of times that a backup has replaced the server.
-  std::uint64_t dropped = 0;    // Number of a copy that the map never counts on again.
-  std::uint64_t backups = 0;    // Number of new backups that the shard has got.
-  bool operator==(const Shard&) const = default;
-};
 
 enum class Stage : std::uint8_t {
   New,        // The run has not trained yet.
@@ -119,7 +104,7 @@ struct ClusterMap {
   Engine engine = Engine::ParameterServer;
   // Grows when all servers begin anew from the best model that is left.
   std::uint64_t generation = 0;
-  std::vector<Shard> shards = {};
+  std::vector<HostId> shards = {};  // The host of each server, or of each aggregator.
   std::uint32_t main_worker = 0;  // The worker whose script prints and saves. The run ends with it.
 
   std::optional<RunEnd> stopping = {};  // The run saves its model. A new leader goes on with that.
@@ -128,6 +113,7 @@ struct ClusterMap {
   // ---- A new leader must know these facts.
   Stage stage = Stage::New;
   std::uint64_t parameter_count = 0;  // 0 means unknown.
+  std::uint64_t max_shards = 0;       // As in ModelStats.
   std::uint64_t reached = 0;  // See RunHistory::reached. It is 0 once the coordinator trains.
 
   const Host* find(HostId id) const;  // Null if there is no such host.
@@ -145,7 +131,6 @@ inline constexpr std::size_t kMaxHosts = 2048;
 inline constexpr std::uint32_t kMaxWorkersOfHost = 1024;
 inline constexpr std::uint32_t kMaxWorkers = 1U << 16U;
 inline constexpr std::uint32_t kMaxShards = 1000;
-// Most shards under a policy, unless the configuration asks for more. One host may get them all.
-inline constexpr std::uint32_t kMaxAutoShards = 64;
+inline constexpr std::uint32_t kMaxServerHosts = 64;
 
 }  // namespace paceline::core::agent

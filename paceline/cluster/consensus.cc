@@ -302,7 +302,9 @@ void Consensus::on(HostId from, const Resign& resign) {
   if (is_leader() || resign.term != term_ || leader_ != from) return;
   leader_.reset();
   heartbeat_ = now_;
-  delay_election(options_.election_timeout / 10);
+  // The servers follow the leader. A head start for their host saves them a second move.
+  const bool has_shard = std::ranges::count(latest().shards, self_) > 0;
+  delay_election(options_.election_timeout / (has_shard || latest().shards.empty() ? 10 : 4));
 }
 
 void Consensus::on(HostId from, const Seek& seek) {

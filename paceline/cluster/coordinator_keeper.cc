@@ -64,8 +64,7 @@ void CoordinatorKeeper::start(const ClusterMap& map, Time lease) {
                          .losses = std::exchange(losses_, {}),
                          .reached = map.reached};
   parts_.children.spawn(
-      {.node = kCoordinator, .coordinator = std::move(start), .generation = map.generation},
-      {map.generation, map.coordinator});
+      {.node = kCoordinator, .coordinator = std::move(start), .generation = map.generation});
 }
 
 void CoordinatorKeeper::inform(const ClusterMap& map, Time lease) {

@@ -177,8 +177,10 @@ void Ending::leave() {
   const bool is_out = self == nullptr || self->presence == Presence::Expelled;
   const bool is_late = has_been_alone(2 * options.election_timeout) ||
                        turn.has_come(leave_->since + options.server_timeout);
-  const bool is_needed =
-      !is_out && (self->presence == Presence::Active || holds_a_shard(map, parts_.self));
+  // New servers get their model from the leader's checkpoint.
+  const bool has_model =
+      holds_a_shard(map, parts_.self) || (consensus_.is_leader() && map.stage == Stage::Restoring);
+  const bool is_needed = !is_out && (self->presence == Presence::Active || has_model);
   if (is_needed && !is_late) return;
   if (consensus_.is_leader()) {
     const bool must_save = !is_out && (map.stopping || !successor_of(map, parts_.self));

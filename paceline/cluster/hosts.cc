@@ -205,9 +205,7 @@ const Host* successor_of(const ClusterMap& map, HostId id) {
 }
 
 bool holds_a_shard(const ClusterMap& map, HostId host) {
-  return std::ranges::any_of(map.shards, [&](const Shard& shard) {
-    return shard.primary == host || shard.backup == host;
-  });
+  return std::ranges::find(map.shards, host) != map.shards.end();
 }
 
 std::string name_of(const ClusterMap& map, HostId id) {
@@ -217,7 +215,9 @@ std::string name_of(const ClusterMap& map, HostId id) {
   return offer.address.empty() ? offer.name : cat(offer.name, " (", offer.address, ")");
 }
 
-void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn& turn) {
+void announce(const ClusterMap& before, const ClusterMap& map, const Parts& parts) {
+  const HostId self = parts.self;
+  Turn& turn = parts.turn;
   const auto name = [&](HostId id) { return id == self ? "this machine" : name_of(map, id); };
   // The owner watches the first host, or the leader. The others hear only what concerns them.
   const bool is_watched = self == kFirstHost || self == map.leader;
@@ -229,7 +229,7 @@ void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn
   if (map.leader != before.leader) turn.notify(name(map.leader) + " leads the run from now on");
   const std::optional<HostId> main = map.host_of(worker_node({map.main_worker}));
   const bool is_new = map.main_worker != before.main_worker || (main && !before.find(*main));
-  if (is_new && main && (is_watched || main == self)) {
+  if (parts.options.is_script && is_new && main && (is_watched || main == self)) {
     turn.notify(cat("worker ", map.main_worker, " on ", name(*main),
                     " is the main worker from now on: its script prints and saves",
                     map.find(*main)->is_trusted ? "" : ", and may decide the weights"));

@@ -35,7 +35,7 @@ bool holds_a_shard(const ClusterMap& map, HostId host);
 
 std::string name_of(const ClusterMap& map, HostId host);  // "lab-2 (10.0.0.2:7077)"
 
-// Tells the user of the host `self` what has changed.
-void announce(const ClusterMap& before, const ClusterMap& map, HostId self, Turn& turn);
+// Tells the user of this host what has changed.
+void announce(const ClusterMap& before, const ClusterMap& map, const Parts& parts);
 
 }  // namespace paceline::core::agent

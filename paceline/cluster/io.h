@@ -36,7 +36,6 @@ struct CacheSaved {};
 struct CannotStart {
   Error error;
 };
-struct HandsOver {};  // Somebody has told this server to leave.
 // The run refuses this process of a worker.
 struct WorkerRefused {
   std::string why;
@@ -55,9 +54,8 @@ struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
-using Event =
-    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, Replicated, HandsOver,
-                 WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed>;
+using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop,
+                           WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed>;
 
 // ---- what people and new hosts ask ----
 
@@ -150,9 +148,9 @@ struct Spawn {
 struct Kill {
   ChildId child = 0;
 };
-// The child's role gets the command as an input. After TakeOver a backup's child is the server.
-using Command = std::variant<ProcessDied, StopRequested, TakeOver, SaveNow, MachinesChanged,
-                             LeaseRenewed, BackupDropped, MainChanged>;
+// The child's role gets the command as an input.
+using Command =
+    std::variant<ProcessDied, StopRequested, SaveNow, MachinesChanged, LeaseRenewed, MainChanged>;
 struct Tell {
   ChildId child = 0;
   Command command;

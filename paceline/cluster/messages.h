@@ -43,16 +43,10 @@ struct WorkerReport {
   bool operator==(const WorkerReport&) const = default;
 };
 
-// A host reports each server that holds a shard. The first three fields say which one it means.
+// A host reports each server that holds a shard. The first two fields say which one it means.
 struct ServerReport {
   std::uint32_t index = 0;
   std::uint64_t generation = 0;
-  std::uint64_t takeovers = 0;
-  bool listens = false;
-  bool hands_over = false;
-  std::uint64_t copy = 0;  // From the server's last Replicated, like the next field.
-  bool is_replicated = false;
-  std::uint64_t backups = 0;  // Shard::backups at the time of that Replicated.
   std::optional<Death> death = {};
   bool has_given_up = false;  // It has ended on purpose, so another one would do the same.
   bool operator==(const ServerReport&) const = default;

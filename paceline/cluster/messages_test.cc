@@ -9,7 +9,7 @@ TEST(AgentMessages, NoChangedByteCrashesAnAgent) {
   ClusterMap map = first_map({}, {.key = "0", .address = "a:1", .workers = 1}, "token", "owner");
   map.stamp = {5, 5};
   map.hosts.push_back({.id = map.next_host++, .first_worker = 1, .is_trusted = true});
-  map.shards = {{.primary = 0, .backup = 1}};
+  map.shards = {0, 1};
   const Message seeds[] = {Append{.term = 5, .map = map, .committed = map.stamp}, Latest{map},
                            RequestVote{5, map.stamp}, Accepted{1, map.stamp}, HostReport{}};
   Rng rng(1);

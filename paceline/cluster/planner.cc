@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <set>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -45,8 +46,6 @@ Planner::Planner(Parts parts, Workers& workers, bool begins_the_run)
 void Planner::match(const ClusterMap& map, Time lease, bool is_current) {
   if (coordinator_.match(map, lease)) reports_.repeat_deaths();
   if (!is_current || parts_.children.living(kCoordinator) == nullptr) return;
-  for (ProcessDied& died : shards_.take_deaths())
-    parts_.children.tell(kCoordinator, std::move(died));
   for (auto& [node, died] : reports_.take_deaths()) {
     parts_.children.tell(kCoordinator, std::move(died));
   }
@@ -96,6 +95,7 @@ void Planner::learn(ClusterMap& map) const {
   if (child->stats->training) map.stage = Stage::Training;
   if (child->stats->training) map.reached = 0;
   if (const std::uint64_t count = child->stats->model.parameter_count) map.parameter_count = count;
+  if (const std::uint64_t count = child->stats->model.max_shards) map.max_shards = count;
 }
 
 void Planner::plan_stop(ClusterMap& map) {
@@ -150,7 +150,7 @@ void Planner::expire_token(ClusterMap& map) {
 
 void Planner::plan_shards(ClusterMap& map) {
   if (lost_server_) return;
-  const std::optional<Loss> loss = shards_.repair(map, stats());
+  const std::optional<Loss> loss = shards_.find_loss(map, stats());
   // An expelled leader leaves new servers to its successor. If no other host suits, it would place
   // them on itself, and lose them again without end.
   if (loss && !map.host_of(kCoordinator)) return;
@@ -162,17 +162,14 @@ void Planner::plan_shards(ClusterMap& map) {
   }
   if (loss || map.stopping) return;
   if (stats() != nullptr && stats()->phase > Phase::Training) return;
-  // Under a code the applied samples do not show how fast a worker is.
-  if (stats() != nullptr && !parts_.options.has_code) rate_hosts(map, *stats());
   plan_move(map);
-  shards_.improve(map);
 }
 
-// Gives the run another number of shards. The coordinator saves the model for them, and ends.
+// Moves the servers to other hosts. The coordinator writes a checkpoint for them, and ends.
 void Planner::plan_move(ClusterMap& map) {
   Turn& turn = parts_.turn;
   if (!shards_.wants_new_generation(map) || !turn.has_come(asks_to_move_)) return;
-  if (map.stage == Stage::New) return next_coordinator(map, true, turn.now);
+  if (map.stage == Stage::New) return follow_plan(map, true);
   if (stats() == nullptr || !stats()->training) return;
   // A coordinator ignores the request while it cannot make a checkpoint.
   parts_.children.tell(kCoordinator, StopRequested{.exit_code = ExitCode::Ok, .stays = true});
@@ -182,12 +179,18 @@ void Planner::plan_move(ClusterMap& map) {
 
 // A move that has failed costs a new coordinator, so the next attempt waits.
 void Planner::follow_plan(ClusterMap& map, bool needs_generation) {
-  const std::size_t before = map.shards.size();
   asks_to_move_ = parts_.turn.now + (needs_generation ? Duration{} : 2 * parts_.options.lost_after);
   next_coordinator(map, needs_generation, parts_.turn.now);
   if (!needs_generation) return;
-  parts_.turn.notify(cat("the parameters move from ", before, " to ", map.shards.size(),
-                         map.shards.size() == 1 ? " server" : " servers"));
+  std::vector<std::string> names;
+  for (const HostId id : std::set(map.shards.begin(), map.shards.end()))
+    names.push_back(name_of(map, id));
+  const char* const remark = map.shards.size() < wanted_shards(parts_.options)
+                                 ? ", because the model cannot be cut into more shards"
+                                 : "";
+  parts_.turn.notify(cat("the run now has ", map.shards.size(),
+                         map.shards.size() == 1 ? " server on " : " servers on ", join(names),
+                         remark));
 }
 
 void Planner::watch_coordinator(ClusterMap& map) {

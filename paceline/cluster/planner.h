@@ -12,7 +12,7 @@
 
 namespace paceline::core::agent {
 
-// When a host comes or goes, shards, backups, the coordinator and the main worker may need new
+// When a host comes or goes, shards, the coordinator and the main worker may need new
 // places. Agents that chose for themselves could start two servers for one shard. So only the
 // leader plans. It may be lost in the middle of a change, and therefore plans each time from the
 // committed map and the reports, which its successor gets too.

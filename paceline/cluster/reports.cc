@@ -18,8 +18,7 @@ void make_sound(std::optional<RunEnd>& end) {
 }
 
 bool is_current(const ClusterMap& map, const ServerReport& server) {
-  return server.index < map.shards.size() && server.generation == map.generation &&
-         server.takeovers == map.shards[server.index].takeovers;
+  return server.index < map.shards.size() && server.generation == map.generation;
 }
 
 // Keeps only the entries about processes that the map puts on this host. So a host cannot report
@@ -43,7 +42,7 @@ HostReport own_part(const ClusterMap& map, const Host& host, const HostReport& s
     shorten(report.workers.back().last.cause);
   }
   for (const ServerReport& server : said.servers) {
-    if (!is_current(map, server) || map.shards[server.index].primary != host.id) continue;
+    if (!is_current(map, server) || map.shards[server.index] != host.id) continue;
     if (!seen.insert(server_node(server.index)).second) continue;
     report.servers.push_back(server);
     if (server.death) shorten(report.servers.back().death->cause);
@@ -114,7 +113,7 @@ const WorkerReport* Reports::of_worker(HostId host, NodeId node) const {
 }
 
 const ServerReport* Reports::of_server(const ClusterMap& map, std::uint32_t index) const {
-  const HostReport* const report = of(map.shards[index].primary);
+  const HostReport* const report = of(map.shards[index]);
   if (report == nullptr) return nullptr;
   const auto found = std::ranges::find(report->servers, index, &ServerReport::index);
   return found != report->servers.end() && is_current(map, *found) ? &*found : nullptr;

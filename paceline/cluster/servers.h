@@ -10,12 +10,10 @@
 
 namespace paceline::core::agent {
 
-// Servers supervises the servers and backups that the map puts on this host.
+// Servers supervises the servers, or the aggregator, that the map puts on this host.
 //
-// Invariants:
-//   (1) a server with a shard starts once for each life, because a second one would be empty;
-//   (2) a server hears BackupDropped only when no leader can promote that copy any more.
-// Backups and aggregators have nothing to lose, so they restart without asking the leader.
+// Invariant: a server starts once in each generation, because a second one would be empty. An
+// aggregator has nothing to lose, so it restarts without asking the leader.
 class Servers {
  public:
   explicit Servers(Parts parts) : parts_(parts), deaths_(parts.options.restarts) {}
@@ -26,32 +24,19 @@ class Servers {
   void start_anew(const ClusterMap& map);
 
  private:
-  // The state of a server that the map puts on this host.
-  struct Held {
-    ServerReport report;
-    std::vector<std::uint64_t> copies = {};  // Copies that the server may await, oldest first.
-    bool has_begun = false;
-  };
-  // A backup or an aggregator that this host runs.
-  struct Spare {
-    Life life;
+  struct Aggregator {
     Restarts restarts;
     std::optional<Time> due = Time{};  // Start time. Null means never.
   };
 
   void dismiss_unwanted(const ClusterMap& map);
-  bool is_wanted(const ClusterMap& map, NodeId node, Life life) const;
-  void hold(const ClusterMap& map, std::uint32_t index);
-  void begin(const ClusterMap& map, Held& held);
-  void listen(const Shard& shard, Held& held, Child& child);
-  void release_copies(const Shard& shard, Held& held);
-  void keep_spare(const ClusterMap& map, NodeId node, Life life);
-  void spawn(const ClusterMap& map, NodeId node, Life life);
+  void keep_server(const ClusterMap& map, NodeId node);
+  void keep_aggregator(const ClusterMap& map, NodeId node);
 
   Parts parts_;
-  std::map<std::uint32_t, Held> held_;
-  std::map<NodeId, Spare> spares_;
-  Restarts deaths_;  // Deaths of all servers with a shard.
+  std::map<NodeId, ServerReport> servers_;  // Those that have started.
+  std::map<NodeId, Aggregator> aggregators_;
+  Restarts deaths_;  // Deaths of all servers.
   bool is_unfit_ = false;
 };
 

@@ -60,7 +60,7 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
   if (slot.report.state != WorkerState::Returns || !may_start) return;
   if (!parts_.turn.has_come(slot.due) || !parts_.children.is_free(node)) return;
   slot.report.state = WorkerState::Runs;
-  parts_.children.spawn(spawn, {});
+  parts_.children.spawn(spawn);
 }
 
 void Workers::listen(Slot& slot, const Child& child) {

@@ -131,19 +131,10 @@ struct LeaseRenewed {
   Time until{};
 };
 
-// A server learns that the map no longer counts on its backup's copy with this number. It may then
-// acknowledge updates that the backup lacks.
-struct BackupDropped {
-  std::uint64_t copy = 0;
-};
-
 // A worker learns whether its script is the main one, which prints and saves.
 struct MainChanged {
   bool is_main = false;
 };
-
-// A backup learns that its server is dead, and that it must replace the server.
-struct TakeOver {};
 
 struct StopRequested {
   ExitCode exit_code = ExitCode::Interrupted;
@@ -156,8 +147,8 @@ struct StopRequested {
 
 using Input =
     std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed, Measured,
-                 ProcessDied, StopRequested, MoreComputed, protocol::ScriptTiming, Saved, TakeOver,
-                 SaveNow, MachinesChanged, LeaseRenewed, BackupDropped, MainChanged>;
+                 ProcessDied, StopRequested, MoreComputed, protocol::ScriptTiming, Saved, SaveNow,
+                 MachinesChanged, LeaseRenewed, MainChanged>;
 
 // ---- outputs ----
 
@@ -249,13 +240,6 @@ struct Save {
   Checkpoint checkpoint;
 };
 
-// A server says whether its backup could replace it now. This comes before every output that
-// depends on it. After false, the server holds back its answers until BackupDropped.
-struct Replicated {
-  bool is_replicated = false;
-  std::uint64_t copy = 0;  // Unique number of the copy to a backup, never 0.
-};
-
 // A coordinator may end although the run goes on. It then tells its peers nothing, and its agent
 // starts the successor. With ExitCode::Ok the change is planned, and does not count as a restart.
 enum class Successor : std::uint8_t {
@@ -289,7 +273,7 @@ inline Stop failed_stop(std::string why, StopCause cause = StopCause::Other) {
 }
 
 using Output = std::variant<Send, Connect, Disconnect, SetTimer, Compute, ComputeMore, Cancel,
-                            Measure, MakeInitial, Log, Record, Save, Stop, Replicated, Decode>;
+                            Measure, MakeInitial, Log, Record, Save, Stop, Decode>;
 using Outputs = std::vector<Output>;
 
 }  // namespace paceline::core

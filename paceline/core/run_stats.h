@@ -209,6 +209,7 @@ struct ModelStats {
   // First and highest value of RunStats::train_loss on the parameter server.
   std::optional<double> first_loss = {};
   double peak_loss = 0;
+  std::uint64_t max_shards = 0;  // Number of pieces into which it can be cut. 0 means unknown.
   bool operator==(const ModelStats&) const = default;
 };
 

@@ -91,7 +91,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   const auto run = store::parse_run_spec(of_run, "the run's configuration");
   if (!run) return run;
   auto spec = run;
-  if (spec->cluster.servers > core::agent::kMaxAutoShards && !names_key(args, "cluster.servers")) {
+  if (spec->cluster.servers > core::agent::kMaxServerHosts && !names_key(args, "cluster.servers")) {
     return fail(Code::InvalidArgument,
                 cat("the run may start ", spec->cluster.servers, " servers on this machine"),
                 cat("allow that with --set cluster.servers=", spec->cluster.servers));

@@ -89,11 +89,6 @@ Fd catch_termination() {
   return Fd(signalfd(-1, &set, SFD_CLOEXEC));
 }
 
-void take_termination(const Fd& caught) {
-  signalfd_siginfo info{};
-  (void)!read(caught.get(), &info, sizeof info);
-}
-
 MemoryUse memory_use() {
   const auto page = static_cast<std::uint64_t>(sysconf(_SC_PAGESIZE));
   std::uint64_t mapped = 0;

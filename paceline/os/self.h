@@ -25,7 +25,6 @@ void ignore_broken_pipes();
 void ignore_termination();
 // Returns a descriptor that becomes readable instead. Call it while the process has one thread.
 Fd catch_termination();
-void take_termination(const Fd& caught);
 
 // ---- memory
 

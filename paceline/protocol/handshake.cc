@@ -48,7 +48,7 @@ void set_word(std::string& message, std::size_t at, std::uint32_t value) {
 std::optional<NodeId> node_at(const std::string& message, std::size_t at) {
   const std::uint32_t role = word(message, at);
   const std::uint32_t index = word(message, at + 4);
-  if (role > static_cast<std::uint32_t>(Role::Backup) || index >= kMaxIndex) return std::nullopt;
+  if (role > static_cast<std::uint32_t>(Role::Evaluator) || index >= kMaxIndex) return std::nullopt;
   return NodeId{static_cast<Role>(role), index};
 }
 void set_node(std::string& message, std::size_t at, NodeId node) {

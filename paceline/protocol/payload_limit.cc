@@ -19,8 +19,7 @@ template <typename T>
 constexpr std::optional<std::uint64_t> bytes_per_float() {
   if (kIsOneOf<T, Probe, Chunk, Merged, Decisions, SharedEvaluation, PushBucket>) return 0;
   // These hold the parameters and up to seven vectors of an optimizer, or a code word.
-  if (kIsOneOf<T, Initialise, Parameters, ShardState, Copy, Push, Extension, Bucket, Mean>)
-    return 32;
+  if (kIsOneOf<T, Initialise, Parameters, ShardState, Push, Extension, Bucket, Mean>) return 32;
   return std::nullopt;
 }
 

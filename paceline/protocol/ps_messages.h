@@ -442,16 +442,4 @@ struct CommitMarker {
   bool operator==(const CommitMarker&) const = default;
 };
 
-// ---- backups ----
-
-// A server sends its whole state to its backup, with a payload as in Initialise. It then forwards
-// the pushes that it holds, and each later Push and Decide.
-struct Copy {
-  Register server;
-  Configure configure;
-  std::vector<float> scalars;  // The optimizer's scalars.
-  std::vector<Decide> last;    // Decisions that other servers may not have carried out yet.
-  bool operator==(const Copy&) const = default;
-};
-
 }  // namespace paceline::protocol

@@ -33,7 +33,7 @@ constexpr bool is_within(std::uint64_t begin, std::uint64_t count, std::uint64_t
 // ---- enums ----
 
 inline std::string_view validate(Role role) {
-  return require(role <= Role::Backup, "an unknown role");
+  return require(role <= Role::Evaluator, "an unknown role");
 }
 inline std::string_view validate(TensorKind kind) {
   return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");

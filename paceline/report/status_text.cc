@@ -112,8 +112,7 @@ std::string machines_table(const Json& status) {
                {"address"},
                {"state"},
                {"workers"},
-               {"shards"},
-               {"backups"}});
+               {"shards"}});
   for (const Json& host : list(status, "hosts")) {
     const std::string address = text(host, "address");
     const double first = number(host, "first_worker").value_or(0);
@@ -122,7 +121,7 @@ std::string machines_table(const Json& status) {
                address.empty() ? "-" : address,
                field(host, "leader") == true ? "leader" : text(host, "presence"),
                cat(fixed(first, 0), count > 1 ? cat("-", fixed(first + count - 1, 0)) : ""),
-               numbers(host, "shards"), numbers(host, "backups")});
+               numbers(host, "shards")});
   }
   return table.text() + "\n";
 }

@@ -92,7 +92,6 @@ std::string ExitReport::cause(os::Ending how, const std::string& log) const {
 
 void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& command,
                      const Job& job) {
-  logs_[node] = node;
   auto process = os::Child::start(command);
   if (!process) {
     news_.push_back({id, node, Event(agent::CannotStart{process.error()})});
@@ -102,7 +101,7 @@ void Children::start(agent::ChildId id, NodeId node, const os::ProcessSpec& comm
   }
   const int out = process->out.get();
   children_.emplace(
-      id, Member{node, node, std::move(*process), os::LineReader(out), cat(to_line(job), "\n")});
+      id, Member{node, std::move(*process), os::LineReader(out), cat(to_line(job), "\n")});
   flush(children_.at(id));
 }
 
@@ -117,11 +116,6 @@ void Children::tell(agent::ChildId id, const Command& command) {
   const auto found = children_.find(id);
   if (found == children_.end() || found->second.unsent.size() > kMaxUnread) return;
   Member& child = found->second;
-  const auto* order = std::get_if<agent::Command>(&command);
-  if (order != nullptr && std::holds_alternative<core::TakeOver>(*order)) {
-    child.node = server_node(child.node.index);
-    logs_[child.node] = child.born_as;
-  }
   child.unsent += cat(to_line(command), "\n");
   flush(child);
 }
@@ -166,7 +160,7 @@ void Children::read(agent::ChildId id, Member& child) {
   for (const std::string& line : child.lines.read()) {
     auto event = parse_event(line);
     if (!event) {
-      std::ofstream(folder_.now().log(child.born_as), std::ios::app)
+      std::ofstream(folder_.now().log(child.node), std::ios::app)
           << (runs_foreign_code(child.node) ? line : to_string(event.error())) << '\n';
       continue;
     }
@@ -194,7 +188,7 @@ bool Children::end(agent::ChildId id, Member& child, os::Ending how) {
       news_.push_back({id, child.node, Event(agent::OutOfMemory{})});
     child.exit_report.note(agent::OutOfMemory{});
   }
-  const std::string cause = child.exit_report.cause(how, folder_.now().log(child.born_as).string());
+  const std::string cause = child.exit_report.cause(how, folder_.now().log(child.node).string());
   news_.push_back({id, child.node, agent::ChildEnded{id, how.exit_code, how.signal, cause}});
   return true;
 }
@@ -214,9 +208,6 @@ std::vector<Children::Listed> Children::list() const {
   return all;
 }
 
-std::filesystem::path Children::log_of(NodeId node) const {
-  const auto found = logs_.find(node);
-  return folder_.now().log(found == logs_.end() ? node : found->second);
-}
+std::filesystem::path Children::log_of(NodeId node) const { return folder_.now().log(node); }
 
 }  // namespace paceline::runtime

@@ -70,7 +70,6 @@ class Children {
  private:
   struct Member {
     NodeId node;
-    NodeId born_as;  // A backup that has taken over keeps its log.
     os::Child process;
     os::LineReader lines;
     std::string unsent;  // Lines for the child. The job comes first.
@@ -85,7 +84,6 @@ class Children {
 
   const store::RunFolder folder_;
   std::map<core::agent::ChildId, Member> children_;
-  std::map<NodeId, NodeId> logs_;  // Member::born_as of each node's last process.
   std::vector<News> news_;
   // Kills by the kernel that are explained, or came before the run.
   std::uint64_t memory_kills_ = os::memory_kills();

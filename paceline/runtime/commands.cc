@@ -49,7 +49,7 @@ os::ProcessSpec command_of(const core::agent::Spawn& spawn, const store::RunSpec
   const std::string index = cat(node.index);
   const std::string log = folder.log(node).string();
   if (node == kCoordinator) return {programs.paceline, {"coordinator", path}, log};
-  if (node.role == Role::Server || node.role == Role::Backup)
+  if (node.role == Role::Server)
     return {programs.paceline, {to_string(node.role), path, "--index", index}, log};
   const std::string program =
       spec.model.program.empty() ? builtin_worker(spec, programs) : spec.model.program;

@@ -35,7 +35,6 @@ struct Effects {
   std::function<void(core::Level, const std::string&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;
-  std::function<void(const core::Replicated&)> replicated;  // For servers.
 };
 
 // A Driver runs a role in a live process. It feeds the role with messages, link events, timers and
@@ -92,9 +91,6 @@ class Driver {
   void carry_out(core::Log&& log);
   void carry_out(core::Record&& record);
   void carry_out(core::Save&& save);
-  void carry_out(core::Replicated&& replicated) {
-    if (effects_.replicated) effects_.replicated(replicated);
-  }
   void carry_out(core::Stop&& stop);
 
   void tick_on_loop(std::size_t periodic);

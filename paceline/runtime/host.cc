@@ -52,15 +52,11 @@ agent::Options options_of_agent(const store::RunSpec& config, const net::Identit
   return options;
 }
 
-std::string process_list(const std::vector<Children::Listed>& children,
-                         const agent::ClusterMap& map, std::int64_t epoch) {
+std::string process_list(const std::vector<Children::Listed>& children, std::int64_t epoch) {
   auto list = report::Json::array();
   for (const auto& [node, pid] : children) {
     list.push_back(
         {{"role", std::string(to_string(node.role))}, {"rank", node.index}, {"pid", pid}});
-    if (node.role != Role::Server) continue;
-    list.back()["is_replicated"] =
-        node.index < map.shards.size() && map.shards[node.index].synced != 0;
   }
   return report::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
 }
@@ -395,7 +391,7 @@ void Host::keep_house() {
   const bool has_begun = !listed_.empty() || std::ranges::any_of(children, [](const auto& child) {
     return child.node.role == Role::Worker;
   });
-  if (std::string list = process_list(children, *view_.map, epoch());
+  if (std::string list = process_list(children, epoch());
       has_begun && list != listed_ && !children.empty()) {
     files_.write_soon("processes.json", listed_ = std::move(list));
   }

@@ -17,7 +17,7 @@ namespace {
 Status allow_open_files(const store::RunSpec::Cluster& cluster) {
   constexpr std::uint64_t kOthers = 64;  // For libraries, data, logs and the page's clients.
   constexpr std::uint64_t kPlenty = 1U << 16U;
-  const std::uint64_t servers = std::uint64_t{cluster.servers} * (1 + cluster.backups.count);
+  const std::uint64_t servers = std::max(cluster.servers, cluster.server_hosts);
   const std::uint64_t needed = kOthers + 2 * (2 + servers + cluster.workers);
   const std::uint64_t limit = os::raise_file_limit(std::max(needed, kPlenty));
   if (limit >= needed) return {};

@@ -19,7 +19,7 @@
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/parameter_server/push/model_trainer.h"
-#include "paceline/parameter_server/server/replicated_server.h"
+#include "paceline/parameter_server/server/server.h"
 #include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/evaluator.h"
 #include "paceline/parameter_server/worker/worker.h"
@@ -317,29 +317,15 @@ Result<int> aggregate(RunProcess& process) {
 
 Result<int> serve(RunProcess& process) {
   if (process.config().is_lockstep()) return aggregate(process);
-  const auto make_driver = [&] {
-    process.make_driver({.replicated = [&](const core::Replicated& now) {
-      process.send(now);
-      process.log(core::Level::Info, now.is_replicated ? "its backup has all that it has"
-                                                       : "nobody could take its place now");
-    }});
-  };
-  make_driver();
-  const std::string address = process.address_of(server_node(process.self().index));
-  const bool is_backup = process.self().role != Role::Server;
-  if (auto ok = is_backup ? Status{} : process.listen(); !ok) return fail(ok.error());
-  core::ps::ReplicatedServer server({.index = process.self().index,
-                                     .coordinator = process.address_of(kCoordinator),
-                                     .address = address,
-                                     .process_id = draw_process_id(),
-                                     .codes = &core::ps::coded::library(),
-                                     .generation = process.job().generation},
-                                    process.pool(), is_backup ? address : "");
-  const core::Stop stop = process.run(server);
-  if (!is_backup || server.follows()) return process.end(stop);
-  process.become(server_node(process.self().index));  // The server has died.
-  make_driver();
+  process.make_driver({});
   if (auto ok = process.listen(); !ok) return fail(ok.error());
+  core::ps::Server server({.index = process.self().index,
+                           .coordinator = process.address_of(kCoordinator),
+                           .address = process.address_of(process.self()),
+                           .process_id = draw_process_id(),
+                           .codes = &core::ps::coded::library(),
+                           .generation = process.job().generation},
+                          process.pool());
   return process.end(process.run(server));
 }
 

@@ -27,7 +27,7 @@ namespace paceline::runtime {
 core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config);
 
 // `folder` is the run's folder, which holds the completed config.toml.
-int run_role(const std::string& folder, NodeId node);  // A coordinator, server or backup.
+int run_role(const std::string& folder, NodeId node);  // A coordinator or a server.
 
 struct WorkerParts {
   std::shared_ptr<core::GradientSource> source;

@@ -99,13 +99,10 @@ Status RunProcess::begin() {
   os::ignore_broken_pipes();
   // A signal to all processes is meant for the run. The agent gets it too, and then has the
   // coordinator and the servers save the model.
-  if (self_ == kCoordinator) {
-    os::ignore_termination();
-    sender_.make_room();
-  } else if (self_ != kEvaluator && embedded_ == nullptr) {
-    // A worker finishes its step first, and a server hands its shard over.
-    signals_ = os::catch_termination();
-  }
+  if (self_ == kCoordinator || self_.role == Role::Server) os::ignore_termination();
+  // A worker finishes its step first.
+  if (self_.role == Role::Worker && embedded_ == nullptr) signals_ = os::catch_termination();
+  if (self_ == kCoordinator) sender_.make_room();
   os::make_non_blocking(in_);
   if (const Status job = read_job(); !job) return job;
   script_role = job_.is_main ? ScriptRole::Main : ScriptRole::Other;
@@ -116,12 +113,8 @@ Status RunProcess::begin() {
   if (!config) return fail(config.error());
   config_ = std::move(*config);
   pool_.spill_to(folder().path.string());
-  begin_time();
-  return {};
-}
-
-void RunProcess::begin_time() {
   loop_.emplace(net::EventLoop::Clock::time_point(std::chrono::nanoseconds(job_.epoch)));
+  return {};
 }
 
 Status RunProcess::read_job() {
@@ -217,12 +210,6 @@ Status RunProcess::listen() {
   return {};
 }
 
-void RunProcess::become(NodeId node) {
-  self_ = node;
-  drop_driver();
-  begin_time();
-}
-
 void RunProcess::tell_agent(const core::Input& input) {
   const auto* received = std::get_if<core::Received>(&input);
   if (received == nullptr || received->from != kCoordinator) return;
@@ -294,12 +281,9 @@ void RunProcess::listen_to_agent(int ended) {
                         agent_.closed() ? -1 : in_.get()},
                        std::chrono::hours(1));
     if (ready[0]) return;
-    if (ready[1] && self_.role == Role::Worker) {
+    if (ready[1]) {
       drains = true;
       driver_->post(drain_request());
-    } else if (ready[1]) {
-      os::take_termination(signals_);
-      if (self_.role == Role::Server) send(core::agent::HandsOver{});
     }
     if (ready[2]) {
       for (const ScriptNews::Item& item : script->take()) {

@@ -103,8 +103,6 @@ class RunProcess {
   void drop_driver() { driver_.reset(); }  // Closes all links.
   std::string address_of(NodeId node) const;
   Status listen();
-  // Turns this process into another node of the run, and drops its driver.
-  void become(NodeId node);
 
   // Drives the role to its end, on a thread of its own.
   template <typename Role>
@@ -121,7 +119,6 @@ class RunProcess {
   core::Stop drive(Driver::StepFunction step);
   void tell_agent(const core::Input& input);
   Status read_job();
-  void begin_time();
   void listen_to_agent(int ended);
   void handle_agent();
   void obey(const Command& command) PACELINE_EXCLUDES(mutex_);

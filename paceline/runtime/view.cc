@@ -28,11 +28,7 @@ const char* word_for(Presence presence) {
 
 Json hosts_json(const core::agent::ClusterMap& map, std::optional<HostId> leader) {
   std::map<HostId, std::vector<std::size_t>> shards;
-  std::map<HostId, std::vector<std::size_t>> backups;
-  for (std::size_t s = 0; s < map.shards.size(); ++s) {
-    shards[map.shards[s].primary].push_back(s);
-    if (map.shards[s].backup) backups[*map.shards[s].backup].push_back(s);
-  }
+  for (std::size_t s = 0; s < map.shards.size(); ++s) shards[map.shards[s]].push_back(s);
   Json hosts = Json::array();
   for (const core::agent::Host& host : map.hosts) {
     if (host.has_restarted) continue;  // A later entry stands for its machine.
@@ -44,8 +40,7 @@ Json hosts_json(const core::agent::ClusterMap& map, std::optional<HostId> leader
                      {"leader", host.id == leader},
                      {"first_worker", host.first_worker},
                      {"workers", host.offer.workers},
-                     {"shards", shards[host.id]},
-                     {"backups", backups[host.id]}});
+                     {"shards", shards[host.id]}});
   }
   return hosts;
 }
@@ -115,12 +110,6 @@ Json View::complete(Json status) const {
 }
 
 Json View::map_json() const {
-  Json shards = Json::array();
-  for (const core::agent::Shard& shard : map->shards) {
-    shards.push_back({{"primary", shard.primary},
-                      {"backup", report::or_null(shard.backup)},
-                      {"is_replicated", shard.synced != 0}});
-  }
   const bool is_lockstep = map->engine == core::Engine::Lockstep;
   return {{"term", map->stamp.term},
           {"version", map->stamp.version},
@@ -133,7 +122,7 @@ Json View::map_json() const {
           {"main_worker", map->main_worker},
           {"has_ended", map->ended.has_value()},
           {"hosts", hosts_json(*map, map->leader)},
-          {"shards", std::move(shards)}};
+          {"shards", map->shards}};
 }
 
 }  // namespace paceline::runtime

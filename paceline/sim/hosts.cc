@@ -199,6 +199,7 @@ void Hosts::stepped(Pid coordinator, const core::RunStats& stats) {
                                                 stats.checkpoints.written,
                                                 stats.workers.size(),
                                                 stats.alerts.size(),
+                                                stats.model.max_shards,
                                                 static_cast<std::uint64_t>(trained)};
   if (std::exchange(child_of_.at(coordinator).milestones, reached) == reached) return;
   say(coordinator, agent::Stats{std::make_shared<const core::RunStats>(stats)});
@@ -214,12 +215,6 @@ void Hosts::ended(Pid pid, int exit_code, const std::string& cause) {
   post(
       topology_.site_of(pid), place.posted,
       agent::ChildEnded{child.mapped().id, std::max(exit_code, 0), std::max(-exit_code, 0), cause});
-}
-
-void Hosts::becomes(Pid backup, Pid server) {
-  const Child child = child_of_.extract(backup).mapped();
-  child_of_[server] = child;
-  sites_[topology_.site_of(server)].children[child.id] = server;
 }
 
 void Hosts::signal(Site site, ExitCode exit_code, std::string why) {

@@ -62,7 +62,6 @@ class Hosts {
   void stepped(Pid coordinator, const core::RunStats& stats);
   // A negative code is a signal.
   void ended(Pid pid, int exit_code, const std::string& cause);
-  void becomes(Pid backup, Pid server);  // It is still the same child.
 
   // ---- People and accidents act on a host.
   using Answer = std::function<void(const core::agent::Reply&)>;

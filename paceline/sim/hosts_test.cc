@@ -85,7 +85,6 @@ TestScenario model_on(std::uint32_t hosts) {
   scenario.hosts.resize(scenario.run.workers = hosts);
   scenario.run.samples = 80 * hosts * scenario.run.batch_size;
   scenario.speeds = {{.step = milliseconds(500)}};
-  scenario.agent.backups = core::agent::Backups::Auto;
   scenario.agent.minority_timeout = seconds(150);
   scenario.run.timeouts.server = scenario.agent.server_timeout + seconds(10);
   return scenario;

@@ -212,7 +212,6 @@ void Network::establish(Pid pid, NodeId node, Pid target) {
   link->options = scenario_.hosts.empty()
                       ? options_between(own, node)
                       : options_between(topology_.site_of(pid), topology_.site_of(target));
-  link->is_sure = own.role == Role::Backup || node.role == Role::Backup;
   links_[pid].set(node, link);
   links_[target].set(own, std::move(link));
   endpoints_.deliver(target, core::PeerUp{own});
@@ -286,7 +285,7 @@ void Network::send(Pid pid, core::Send& send) {
   if (!link) return;  // The message is lost, as in net/.
   const int way = link->ways[0].from == pid ? 0 : 1;
   const NodeId from = topology_.node_of(pid);
-  if (!is_plain_ && !link->is_sure) {
+  if (!is_plain_) {
     if (is_lost(send.message)) {
       ++lost_;
       return;
@@ -378,7 +377,7 @@ void Network::depart(const LinkPointer& link, int way, PacketPointer packet, Dur
   Direction& direction = link->ways[way];
   Time at = world_.now() + takes + options_[link->options].latency;
   if (!is_plain_) at += Duration{rng_.between(0, options.jitter.count())};
-  const bool is_late = !is_plain_ && !packet->is_end && !link->is_sure && faults_are_on() &&
+  const bool is_late = !is_plain_ && !packet->is_end && faults_are_on() &&
                        rng_.chance(options.reordering.of, options.reordering.in);
   if (is_late) {
     at += Duration{rng_.between(0, options.reordering_delay.count())};

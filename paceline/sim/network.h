@@ -72,7 +72,6 @@ class Network {
     Direction ways[2];
     std::uint32_t options = 0;  // An index into options_.
     bool is_up = true;
-    bool is_sure = false;    // A link within one host loses and delays nothing.
     bool has_ended[2] = {};  // The sender of this way has closed it.
     std::optional<Time> stuck_since;
     Backlog backlogs[2];

@@ -148,63 +148,29 @@ TEST(Takeover, ARunGoesBackToTheLastCheckpointThatIsNotTorn) {
   EXPECT_GT(torn, 0U);
 }
 
-// A server with a backup dies, thirty times in a row, and every promise is kept.
-TEST(Backups, TakeTheirServersPlaceWhateverThePolicy) {
-  for (const char* const policy : kPolicies) {
-    TestScenario scenario = plain(policy);
-    scenario.run.samples = 1800;
-    scenario.run.evaluation.enabled = true;
-    scenario.run.evaluation.every_samples = 100;
-    const SimResult whole = run_well(scenario);
-    scenario.backups = 1;
-    for (std::uint32_t death = 0; death < 30; ++death) {
-      scenario.faults.push_back({.kind = Fault::Kind::Kill,
-                                 .node = server_node(death % 2),
-                                 .at = milliseconds(350 + 171 * death)});
-    }
-    const SimResult result = run_well(scenario);
-    EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
-    if (scenario.policy == "bsp") {
-      EXPECT_EQ(result.parameters, whole.parameters);
-    }
-  }
-}
-
-TEST(Backups, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
-  const NodeId all[] = {kCoordinator, server_node(0), worker_node({1}), backup_node(1),
-                        server_node(1)};
+// These workers cache no weights, so the run repeats the steps since its checkpoint.
+TEST(Takeover, ThirtyKillsOverAllRolesLoseNoSampleAndUnderBspChangeNoBit) {
+  const NodeId all[] = {kCoordinator, server_node(0), worker_node({1}), server_node(1)};
   for (const char* const policy : kPolicies) {
     TestScenario scenario = plain(policy);
     scenario.run.optimizer.momentum = 0.9;
     scenario.run.samples = 4800;
     const SimResult whole = run_well(scenario);
-    scenario.backups = 1;
+    scenario.run.checkpoints.every_samples = 64;
     for (int death = 0; death < 30; ++death) {
-      Fault fault{
-          .kind = Fault::Kind::Kill, .node = all[death % 5], .at = milliseconds(417 + 407 * death)};
-      if (fault.node.role != Role::Server) fault.restart_after = milliseconds(100);
+      Fault fault{.kind = Fault::Kind::Kill,
+                  .node = all[death % 4],
+                  .at = milliseconds(417 + 1407 * death)};
+      fault.restart_after = milliseconds(100);
       scenario.faults.push_back(fault);
     }
     const SimResult result = run(scenario);
     EXPECT_EQ(result.failure, "") << policy;
-    EXPECT_EQ(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
+    EXPECT_GE(std::ranges::count(result.ends, -9, &ProcessEnd::exit_code), 30) << policy;
     EXPECT_EQ(result.stats.samples.applied, 4800U) << policy;
     if (scenario.policy == "bsp") {
       EXPECT_EQ(result.parameters, whole.parameters);
     }
-  }
-}
-
-TEST(Backups, AKilledServerCostsSecondsAndNoBit) {
-  TestScenario scenario = plain("bsp");
-  scenario.run.servers = 3;
-  const SimResult whole = run_well(scenario);
-  scenario.backups = 1;
-  for (std::uint32_t server = 0; server < 3; ++server) {
-    scenario.faults = {{.kind = Fault::Kind::Kill, .node = server_node(server), .at = seconds(1)}};
-    const SimResult result = run_well(scenario);
-    EXPECT_EQ(result.parameters, whole.parameters);
-    EXPECT_LT(result.stats.last_applied, whole.stats.last_applied + milliseconds(500));
   }
 }
 

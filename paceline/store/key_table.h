@@ -168,11 +168,11 @@ void each_key(C& config, const Visit& visit) {
         cluster.workers);
   visit(Key{"cluster.servers", "Processes that hold the parameters, a shard each.", {1, 1'000}},
         cluster.servers);
-  visit(Key{"cluster.backups",
-            "1: each server has a backup, so its death loses nothing, and each push travels twice. "
-            "`auto`: 1 once another machine joins.",
-            {0, 1}},
-        cluster.backups);
+  visit(Key{"cluster.server_hosts",
+            "Machines that hold the servers, at least one each. More machines share the traffic "
+            "and the memory, but each step needs all of them.",
+            {1, core::agent::kMaxServerHosts}},
+        cluster.server_hosts);
   visit(Key{"cluster.step_floor_ms",
             "Imitates slow machines: each worker's least milliseconds for a whole batch.",
             {0, 3.6e6}},

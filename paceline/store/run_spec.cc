@@ -73,10 +73,6 @@ bool read(const toml::node& node, T& value) {
   value = static_cast<T>(*found);
   return true;
 }
-bool read(const toml::node& node, BackupCount& value) {
-  value.is_auto = node.value_exact<std::string>() == "auto";
-  return value.is_auto || read(node, value.count);
-}
 template <typename T>
 bool read(const toml::node& node, std::vector<T>& values) {
   return node.is_array() && std::ranges::all_of(*node.as_array(), [&](const toml::node& item) {
@@ -94,7 +90,6 @@ std::string print(T value) {
   return cat(value);
 }
 std::string print(Compression value) { return print(std::string(compression::to_string(value))); }
-std::string print(BackupCount value) { return value.is_auto ? "\"auto\"" : print(value.count); }
 // A very large whole number gets a point, because TOML's integers have 64 bits.
 std::string print(double value) {
   const std::string text = to_text(value);
@@ -129,7 +124,6 @@ struct Held<std::optional<T>> {
 template <typename T>
 std::string_view type_of(const T&) {
   using Type = typename Held<T>::Type;
-  if (std::same_as<Type, BackupCount>) return "a whole number, or \"auto\"";
   if (std::same_as<Type, bool>) return "true or false";
   if (std::integral<Type>) return "a whole number";
   if (std::floating_point<Type>) return "a number";
@@ -148,8 +142,6 @@ template <typename T>
 bool hold(const Limits& limits, const T& value) {
   if constexpr (std::same_as<T, std::string>) {
     return limits.hold(static_cast<double>(value.size()));
-  } else if constexpr (std::same_as<T, BackupCount>) {
-    return hold(limits, value.count);
   } else {
     return limits.hold(static_cast<double>(value));
   }
@@ -477,10 +469,6 @@ Status check_cluster(const RunSpec& config) {
     return wrong("cluster.workers = 0 is not possible", "give a whole number from 1",
                  "cluster.workers");
   }
-  if (cluster.backups.count > 0 && !can_have_backups(config)) {
-    return wrong("a low-rank code does not go with backups",
-                 "set cluster.backups = 0, or use its inner code alone", "cluster.backups");
-  }
   if (const auto size = cluster.step_floor_ms.size(); size != 0 && size != cluster.workers) {
     return wrong(
         cat("cluster.step_floor_ms has ", size, " numbers for ", cluster.workers, " workers"),
@@ -667,7 +655,6 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
 }
 
 core::agent::Options agent_options(const RunSpec& config) {
-  using core::agent::Backups;
   const RunSpec::Cluster& cluster = config.cluster;
   core::agent::Options options;
   options.is_script = config.is_script();
@@ -675,11 +662,7 @@ core::agent::Options agent_options(const RunSpec& config) {
   options.evaluates = config.train.evaluate;
   options.engine = config.engine();
   options.servers = cluster.servers;
-  options.backups = cluster.backups.is_auto     ? Backups::Auto
-                    : cluster.backups.count > 0 ? Backups::On
-                                                : Backups::Off;
-  options.can_have_backups = can_have_backups(config);
-  options.has_code = config.code.scheme != "none";
+  options.server_hosts = cluster.server_hosts;
   options.min_machines = cluster.min_machines;
   options.trusts_all = cluster.trust == Trust::All;
   options.both_go_on = cluster.two_hosts == TwoHosts::Both;
@@ -699,10 +682,6 @@ core::agent::Options agent_options(const RunSpec& config) {
 Duration step_floor(const RunSpec& config, WorkerId worker) {
   const std::vector<double>& floors = config.cluster.step_floor_ms;
   return worker.value < floors.size() ? from_seconds(floors[worker.value] * 1e-3) : Duration{};
-}
-
-bool can_have_backups(const RunSpec& config) {
-  return !trim(config.code.scheme).starts_with("lowrank");
 }
 
 std::vector<KeyDoc> config_keys(const RunSpec& config) {

@@ -52,13 +52,6 @@ std::string_view to_string(core::Transport transport);
 enum class LearningTask : std::uint8_t { Auto, Classification, Regression };
 std::string_view to_string(LearningTask task);
 
-// Number of backups of each server.
-struct BackupCount {
-  std::uint32_t count = 0;
-  bool is_auto = false;  // Each server gets one backup as soon as another machine joins.
-  bool operator==(const BackupCount&) const = default;
-};
-
 struct RunSpec {
   struct Run {
     std::uint64_t seed = 1;
@@ -130,7 +123,7 @@ struct RunSpec {
   struct Cluster {
     std::uint32_t workers = 4;
     std::uint32_t servers = 2;
-    BackupCount backups;
+    std::uint32_t server_hosts = 1;
     std::vector<double> step_floor_ms;  // [workers]
     std::uint32_t min_machines = 1;
     std::string accept_difference;  // Topics, separated by commas.
@@ -208,8 +201,6 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config);
 core::agent::Options agent_options(const RunSpec& config);
 // Returns the least time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
-// Returns false under a low-rank code, whose servers keep more state than a backup gets.
-bool can_have_backups(const RunSpec& config);
 
 // A KeyDoc describes one key, and its value in a spec.
 struct KeyDoc {

@@ -302,7 +302,7 @@ RunSpec random_config(Rng& rng) {
   config.run = {.seed = rng.next() >> 1U, .dir = random_text(rng)};
   config.model = {.name = random_text(rng), .program = rng.chance(1, 2) ? "" : random_text(rng)};
   if (rng.chance(1, 2)) config.model.script = random_text(rng);
-  config.cluster.backups.is_auto = rng.chance(1, 2);
+  config.cluster.server_hosts = rng.chance(1, 2) ? 1 : 3;
   config.data = {.name = random_text(rng), .path = rng.chance(1, 2) ? "" : random_text(rng)};
   if (rng.chance(1, 2)) {
     config.train.samples = 1 + rng.below(1'000'000'000'000'000);

@@ -16,7 +16,7 @@ SETTINGS = {
     "optimizer.momentum_scale": "none", "optimizer.schedule.name": "step", "optimizer.schedule.at": [0.5],
     "optimizer.schedule.factor": 0.75, "optimizer.schedule.warmup": 0.25,
     "sync.policy": "ssp:2",
-    "cluster.servers": 3, "cluster.backups": 1, "cluster.attach_timeout": 32,
+    "cluster.servers": 3, "cluster.server_hosts": 2, "cluster.attach_timeout": 32,
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
     "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",

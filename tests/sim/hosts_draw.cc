@@ -101,7 +101,7 @@ class HostsDrawer {
     agent.minority_timeout = seconds(120);
     scenario_.give_up = seconds(200);
     agent.both_go_on = !one_in(3);
-    agent.backups = one_in(4) ? core::agent::Backups::Off : core::agent::Backups::Auto;
+    agent.server_hosts = one_in(4) ? 3 : 1;
     if (one_in(4)) scenario_.run.quorum.machines = 1 + a_site();
   }
 
@@ -155,8 +155,7 @@ class HostsDrawer {
 
   void draw_kill() {
     const auto index = static_cast<std::uint32_t>(rng_.below(3));
-    const NodeId nodes[] = {kCoordinator, server_node(index), backup_node(index),
-                            worker_node({a_site()})};
+    const NodeId nodes[] = {kCoordinator, server_node(index), worker_node({a_site()})};
     scenario_.faults.push_back({.node = nodes[rng_.below(std::size(nodes))], .at = a_time()});
   }
 

@@ -25,13 +25,12 @@ namespace {
 #define PACELINE_STRUCT(...) PACELINE_NAMES(PACELINE_MEMBER, __VA_ARGS__)
 #define PACELINE_ENUM(...) PACELINE_NAMES(PACELINE_VALUE, __VA_ARGS__)
 
-PACELINE_ENUM(Role, Coordinator, Server, Worker, Evaluator, Backup)
+PACELINE_ENUM(Role, Coordinator, Server, Worker, Evaluator)
 PACELINE_ENUM(Compression, Float32, BFloat16, Sparse)
 PACELINE_ENUM(optim::LrScale, PerSample, PerUpdate)
 PACELINE_ENUM(optim::MomentumScale, None, Backdated)
 PACELINE_ENUM(optim::ScheduleName, Constant, Cosine)
 PACELINE_ENUM(core::ps::StreamUnit, Samples, Batches)
-PACELINE_ENUM(core::agent::Backups, Off, Auto, On)
 PACELINE_ENUM(core::Transport, Auto, Collective, Tls)
 PACELINE_ENUM(Fault::Kind, Kill, Pause, BreakLink, Twin, Stop, Hang)
 PACELINE_ENUM(HostFault::Kind, SwitchOff, Pause, Leave, Remove, Save, Reboot)
@@ -50,7 +49,7 @@ PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, s
                 quorum, code, checkpoints)
 PACELINE_STRUCT(core::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
                 must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
-PACELINE_STRUCT(core::agent::Options, backups, min_machines, both_go_on, trusts_all, restarts,
+PACELINE_STRUCT(core::agent::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,
                 election_timeout, lost_after, minority_timeout, server_timeout, join_timeout,
                 rejoin_timeout)
 PACELINE_STRUCT(Exponential, mean, min)
@@ -70,10 +69,10 @@ PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
 PACELINE_STRUCT(BadWorker, worker, from, steps, factor)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, patience, epochs, max_steps, breaks_after, optimizer,
                 lr, positions)
-PACELINE_STRUCT(TestScenario, seed, policy, run, backups, parameter_count, tensors, dataset_size,
-                script, speeds, step_floor, evaluation, retry, give_up, start_within, start_at,
-                hosts, host_cuts, host_faults, agent_faults, agent, network, cuts, faults,
-                bad_worker, calm_from, reports_deaths, torn, may_fail, limit, max_norm)
+PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size, script,
+                speeds, step_floor, evaluation, retry, give_up, start_within, start_at, hosts,
+                host_cuts, host_faults, agent_faults, agent, network, cuts, faults, bad_worker,
+                calm_from, reports_deaths, torn, may_fail, limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)

@@ -77,7 +77,6 @@ struct ScriptOptions {
 
 // A scenario with the parts that only a checked run (checked_run.h) carries out.
 struct TestScenario : Scenario {
-  std::uint32_t backups = 0;  // For each server. A Fault then spares the last copy of a shard.
   std::vector<TensorShape> tensors;     // Without tensors, the model is one vector.
   std::optional<ScriptOptions> script;  // Set by run_as_script().
   std::vector<Fault> faults;
@@ -100,9 +99,7 @@ struct TestScenario : Scenario {
   // A calm run has the same workers from beginning to end. Under bsp its result depends on the seed
   // alone (promise 4).
   bool is_calm() const {
-    const auto matters = [](const Cut& cut) {
-      return cut.from != kEvaluator && cut.to.role != Role::Backup;
-    };
+    const auto matters = [](const Cut& cut) { return cut.from != kEvaluator; };
     return !script && !bad_worker && faults.empty() && departures.empty() && start_at.empty() &&
            hosts.empty() && std::ranges::none_of(cuts, matters);
   }

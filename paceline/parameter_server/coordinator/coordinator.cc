@@ -229,7 +229,7 @@ void Coordinator::on(const PeerDown& down) {
   } else if (down.node == kEvaluator) {
     if (roster_.evaluator().in) remove_evaluator(failure, true);
   } else if (roster_.servers()[down.node.index].process_id != 0) {
-    // The shard may only have moved. The agent tells the user of a real loss.
+    // Only the link may be broken. The agent tells the user of a real loss.
     out_.log(Level::Info, cat("lost ", to_string(down.node), ": ", down.why, "; waiting up to ",
                               seconds_text(options_.timeouts.server), " for it"));
   }
@@ -247,7 +247,6 @@ void Coordinator::on(const ProcessDied& died) {
   }
   failures_.note(failure);
   roster_.heard(died.node, out_.now());
-  if (died.returns) return;  // Its backup takes over.
   lose_server(cat(to_string(died.node), " ended: ", died.cause,
                   "; its part of the parameters is lost with it"),
               Successor::None);
@@ -527,6 +526,14 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
     return admission_.refuse(worker_node(worker), kUnreadable);
   }
   if (startup_ && startup_->defers(worker)) return recovery()->defer(worker, join);
+  if (!roster_.has_model()) {
+    const std::uint64_t limit = roster_.max_shards(join);
+    metrics_.stats().model.max_shards = limit;
+    if (0 < limit && limit < options_.servers) {
+      return finish({.why = cat("the model is too small for ", options_.servers, " servers"),
+                     .successor = Successor::Generation});
+    }
+  }
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
   if (admitted->replaces) {

@@ -257,9 +257,8 @@ void Recovery::count_lost_samples(bool are_servers_new) {
   };
   if (std::ranges::any_of(metrics_.stats().failures, is_server) &&
       std::ranges::any_of(roster_.optimizer_configs(), has_state)) {
-    metrics_.differs({"optimizer_state",
-                      "a lost server has taken the optimizer's newest state with it. --set "
-                      "cluster.backups=1 prevents that"});
+    metrics_.differs(
+        {"optimizer_state", "a lost server has taken the optimizer's newest state with it"});
   }
 }
 

@@ -370,78 +370,8 @@ bool* Server::served_flag(NodeId node) {
 }
 
 void Server::give_checkpoint(Step number) {
-  if (!coordinator_.is_up) return;  // A backup would build the copy, and throw it away.
   out_.send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
             shard_.parameters_and_state());
-}
-
-// ---- for a backup ----
-
-bool Server::can_be_copied() const {
-  bool is_possible = initialised_;
-  workers_.for_each([&](const WorkerPushes& worker) {
-    for (const HeldPush& held : worker.held) {
-      is_possible = is_possible && worker.released && held.push == push_of(*worker.released);
-    }
-  });
-  return is_possible;
-}
-
-std::vector<std::pair<protocol::Push, Payload>> Server::held_pushes() {
-  std::vector<std::pair<protocol::Push, Payload>> all;
-  for (const HeldPush* held : held_in_order()) {
-    all.push_back({{.push = held->push,
-                    .samples = held->samples,
-                    .hyperparameters = held->hyperparameters,
-                    .failed = held->failed,
-                    .norm = held->norm,
-                    .reduction = held->reduction},
-                   held->payload});
-  }
-  return all;
-}
-
-std::pair<protocol::Copy, Payload> Server::copy() {
-  protocol::Copy copy{.server = registration(),
-                      .configure = configure_,
-                      .scalars = shard_.scalars(),
-                      .last = {last_.begin(), last_.end()}};
-  copy.server.term = term_;
-  return {std::move(copy), shard_.parameters_and_state()};
-}
-
-// The copy comes from the server that this process replicates.
-void Server::take(NodeId from, const protocol::Copy& copy, const Payload& payload) {
-  if (from != server_node(options_.index)) return;
-  shard_ = ParameterShard(pool_);
-  initialised_ = false;
-  version_ = 0;
-  workers_ = {};
-  held_count_ = 0;
-  unreported_.clear();
-  readers_.clear();
-  take(kCoordinator, copy.configure);
-  take(kCoordinator, protocol::Initialise{copy.server.version, copy.scalars, copy.server.progress},
-       payload);
-  if (!initialised_) return fail(ExitCode::Bug, "the copy of its server does not fit together");
-  options_.process_id = copy.server.process_id;
-  options_.address = copy.server.address;
-  options_.generation = copy.server.generation;
-  term_ = coordinator_.term = copy.server.term;
-  decided_ = told_ = copy.server.decided;
-  last_ = {copy.last.begin(), copy.last.end()};
-  for (const protocol::Grant& grant : copy.server.grants) {
-    const protocol::Recipient& recipient = grant.recipient;
-    if (recipient.node.role != Role::Worker) {
-      readers_[recipient.node].recipient = recipient;
-      continue;
-    }
-    WorkerPushes& worker = workers_[{recipient.node.index}];
-    worker.released = recipient;
-    worker.version = grant.version;
-    worker.is_over = grant.is_over;
-    if (grant.is_decided) worker.last_decided = push_of(recipient);
-  }
 }
 
 // The sender lacked parameters when it got the last Pong. Parameters that the server sent after

@@ -29,7 +29,7 @@ struct ServerOptions {
   const CodeLibrary* codes = nullptr;  // With null, the server refuses a run with a code.
   Duration retry = std::chrono::seconds(1);
   Duration give_up = std::chrono::seconds(30);  // Longest wait for more of a sketch.
-  std::uint64_t generation = 0;  // See RunHistory::generation. A backup takes its server's.
+  std::uint64_t generation = 0;                 // See RunHistory::generation.
 };
 
 // A server owns a shard of the model and its optimizer state. It holds each push until the
@@ -57,14 +57,6 @@ class Server {
   std::uint64_t decided() const { return decided_; }
   std::size_t held() const { return held_count_; }
 
-  bool ignores(const Received& received) const;  // It comes from an outdated coordinator.
-
-  // A new backup gets copy(), and then held_pushes() in order. The server can be copied while it
-  // holds at most the last push of each worker.
-  bool can_be_copied() const;
-  std::pair<protocol::Copy, Payload> copy();
-  std::vector<std::pair<protocol::Push, Payload>> held_pushes();
-
  private:
   void on(const Started&);
   void on(const Received& received);
@@ -85,8 +77,8 @@ class Server {
   void take(NodeId from, const protocol::Extension& extension, const Payload& payload);
   void take(NodeId from, const protocol::Ping& ping);
   void take(NodeId from, const protocol::Finish& finish);
-  void take(NodeId from, const protocol::Copy& copy, const Payload& payload);
 
+  bool ignores(const Received& received) const;  // It comes from an outdated coordinator.
   HeldPush* find(const PushId& push);
   std::vector<HeldPush*> held_in_order();
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);

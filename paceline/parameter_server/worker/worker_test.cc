@@ -234,7 +234,7 @@ TEST_F(WorkerTest, TakesParametersOnlyFromServers) {
   servers_up();
   lease(0);
   parameters(0, 0);
-  for (const NodeId node : {worker_node({1}), backup_node(1), server_node(2)}) {
+  for (const NodeId node : {worker_node({1}), kEvaluator, server_node(2)}) {
     EXPECT_THAT(step(from(node, protocol::Parameters{1, 0, 0}, payload_of({1}))), IsEmpty());
   }
   EXPECT_THAT(all_of<Compute>(parameters(1, 0)), SizeIs(1));

@@ -23,8 +23,6 @@ core::agent::Options agent_options(const Scenario& scenario) {
   options.is_resumed = scenario.run.history.resume != nullptr;
   options.engine = core::Engine::ParameterServer;
   options.servers = scenario.run.servers;
-  options.can_have_backups = !scenario.run.code.starts_with("lowrank");
-  options.has_code = !scenario.run.code.empty();
   return options;
 }
 
@@ -197,8 +195,6 @@ void Cluster::on_output(Pid pid, core::Output& output) {
     if (is_decision(pid, *record) && options_.decisions) options_.decisions(record->line);
   } else if (auto* save = std::get_if<core::Save>(&output)) {
     carry_out(pid, *save);
-  } else if (const auto* replicated = std::get_if<core::Replicated>(&output)) {
-    hosts_.say(pid, *replicated);
   } else if (auto* stop = std::get_if<core::Stop>(&output)) {
     carry_out(pid, *stop);
   }
@@ -336,10 +332,6 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
 }
 
 void Cluster::carry_out(Pid pid, const core::Stop& stop) {
-  const auto* server =
-      std::get_if<std::unique_ptr<core::ps::ReplicatedServer>>(&process_of(pid).role);
-  const bool is_backup = process_of(pid).node.role == Role::Backup;
-  if (is_backup && !(*server)->follows()) return promote(pid);
   if (pid == coordinator_pid_) result_.why = stop.why;
   hosts_.say(pid, stop);
   end_process(pid, to_int(stop.exit_code), stop.why);

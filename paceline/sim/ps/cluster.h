@@ -30,7 +30,6 @@ class Cluster : protected Driver {
   virtual Duration draw_compute_time(Pid pid);
   virtual void finish_compute(Pid pid, std::uint32_t serial);
   virtual core::GradientComputed compute_gradient(Pid pid);
-  virtual void promote(Pid backup);
   virtual bool has_faults() const { return !scenario_.departures.empty(); }
 
   Pid start_child(Site site, const core::agent::Spawn& spawn) override;

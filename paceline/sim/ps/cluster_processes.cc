@@ -28,17 +28,16 @@ Pid Cluster::start_child(Site site, const core::agent::Spawn& spawn) {
                                    .parameter_count = scenario_.parameter_count,
                                    .retry = scenario_.retry});
   } else {
-    const std::string address = to_string(server_node(node.index));
-    process.role = std::make_unique<core::ps::ReplicatedServer>(
+    process.role = std::make_unique<core::ps::Server>(
         core::ps::ServerOptions{.index = node.index,
                                 .coordinator = to_string(kCoordinator),
-                                .address = address,
+                                .address = to_string(node),
                                 .process_id = pid + 1,
                                 .codes = scenario_.run.codes,
                                 .retry = scenario_.retry,
                                 .give_up = scenario_.give_up,
                                 .generation = spawn.generation},
-        pool_, node.role == Role::Backup ? address : "");
+        pool_);
   }
   boot(pid);
   return pid;
@@ -96,16 +95,6 @@ void Cluster::start_worker(Pid pid, bool caches_model) {
 void Cluster::on_end(Pid pid, const ProcessEnd&) {
   if (process_of(pid).thread.job) --activity_.computing;
   activity_.last = world_.now();
-}
-
-// A backup has stopped, and its process begins again as the server.
-void Cluster::promote(Pid backup) {
-  const std::uint32_t index = node_of(backup).index;
-  const Site site = topology_.site_of(backup);
-  const Pid pid = start(new_process(), server_node(index), site);
-  process_of(pid).role = std::move(process_of(backup).role);
-  hosts_.becomes(backup, pid);
-  end_process(backup, 0, "it goes on in its server's place");
 }
 
 void Cluster::await_first_workers() {

@@ -7,7 +7,7 @@
 
 #include "paceline/core/leased.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
-#include "paceline/parameter_server/server/replicated_server.h"
+#include "paceline/parameter_server/server/server.h"
 #include "paceline/parameter_server/worker/evaluator.h"
 #include "paceline/parameter_server/worker/worker.h"
 #include "paceline/sim/driver.h"
@@ -25,7 +25,7 @@ struct ComputeThread {
 
 struct Process : ProcessState {
   std::variant<std::monostate, std::unique_ptr<core::Leased<core::ps::Coordinator>>,
-               std::unique_ptr<core::ps::ReplicatedServer>, std::unique_ptr<core::ps::Worker>,
+               std::unique_ptr<core::ps::Server>, std::unique_ptr<core::ps::Worker>,
                std::unique_ptr<core::ps::Evaluator>>
       role;
   ComputeThread thread;

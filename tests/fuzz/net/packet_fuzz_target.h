@@ -25,7 +25,7 @@ inline std::string read_packets(std::string_view stream, std::size_t most) {
     if (!*packet) continue;
     PACELINE_CHECK((*packet)->kind != PacketKind::Later, "only expected kinds come out");
     const auto ends = protocol::ends_of((*packet)->body);
-    PACELINE_CHECK(!ends || std::max(ends->from.role, ends->to.role) <= Role::Backup,
+    PACELINE_CHECK(!ends || std::max(ends->from.role, ends->to.role) <= Role::Evaluator,
                    "a hello names real roles");
     all += encode_packet((*packet)->kind, (*packet)->body);
   }

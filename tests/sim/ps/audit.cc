@@ -21,7 +21,7 @@ std::shared_ptr<const CheckedCode> code_of(const protocol::Coding& coding) {
 }
 
 const core::ps::Server& server_of(const TestProcess& process) {
-  return std::get<std::unique_ptr<core::ps::ReplicatedServer>>(process.role)->server();
+  return *std::get<std::unique_ptr<core::ps::Server>>(process.role);
 }
 
 }  // namespace
@@ -66,9 +66,8 @@ std::string Audit::see_coordinator(bool has_new_servers, Fallback fallback) {
   const std::optional<Site> keeper = std::exchange(keeper_, std::nullopt);
   if (keeper && hosts_.is_healthy(*keeper) && kept < acknowledged) {
     return cat("promise 3: the run goes back from version ", acknowledged, " to ", kept,
-               ", although each shard has a copy");
+               ", although all servers are healthy");
   }
-  takeovers_.clear();
   return updates_.rolled_back(model, fallback.whole.get());
 }
 
@@ -87,29 +86,15 @@ std::string Audit::follow_fallback(const protocol::Message& message) {
   return updates_.rolled_back(fallback.model.get(), fallback.whole.get());
 }
 
-std::string Audit::see_promotion(Pid pid) {
-  const TestProcess& process = processes_[pid];
-  if (hosts_.is_forked() || process.generation != scenario_.run.history.generation) return {};
-  std::uint64_t& takeovers = takeovers_[process.node.index];
-  if (process.takeovers <= takeovers) return {};  // Its host has learned of this late.
-  takeovers = process.takeovers;
-  updates_.replaced(process.node.index);
-  const std::uint64_t decided = server_of(process).decided();
-  if (decided >= acknowledged_) return {};
-  return cat("promise 3: a backup takes over at decision ", decided, ", and ", acknowledged_,
-             " is acknowledged");
-}
-
 void Audit::see_generation(const core::agent::ClusterMap& before, Site leader) {
   if (before.generation != scenario_.run.history.generation) return;
   keeper_ = leader;
   for (std::uint32_t shard = 0; shard < before.shards.size(); ++shard) {
-    if (!has_healthy_copy(before, shard)) keeper_.reset();
+    if (!is_server_healthy(before, shard)) keeper_.reset();
   }
 }
 
-// A backup counts only if the map has called it up to date, because nobody else can know that.
-bool Audit::has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t shard) const {
+bool Audit::is_server_healthy(const core::agent::ClusterMap& map, std::uint32_t shard) const {
   const auto is_healthy = [&](Pid pid) {
     const TestProcess& process = processes_[pid];
     const auto touches = [&](const Cut& cut) {
@@ -121,18 +106,12 @@ bool Audit::has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t s
            server_of(process).decided() >= acknowledged_ &&
            server_of(process).version() >= updates_.version_after(acknowledged_);
   };
-  return std::ranges::any_of(
-             topology_.processes_at(server_node(shard)),
-             [&](Pid pid) { return is_current(processes_[pid]) && is_healthy(pid); }) ||
-         (map.shards[shard].synced != 0 &&
-          std::ranges::any_of(topology_.processes_at(backup_node(shard)), is_healthy));
+  return std::ranges::any_of(topology_.processes_at(server_node(shard)), is_healthy);
 }
 
 // A server that the run has replaced lives on until its host learns of that.
 bool Audit::is_current(const TestProcess& server) const {
-  const auto takeovers = takeovers_.find(server.node.index);
-  return server.generation == scenario_.run.history.generation &&
-         server.takeovers == (takeovers == takeovers_.end() ? 0 : takeovers->second);
+  return server.generation == scenario_.run.history.generation;
 }
 
 std::string Audit::see_step(Pid pid) {
@@ -194,7 +173,6 @@ void Audit::told(const TestProcess& process, Incarnation incarnation) {
 std::string Audit::see_send(Pid pid, const core::Send& send) {
   TestProcess& process = processes_[pid];
   const NodeId node = process.node;
-  if (node.role == Role::Backup || send.to.role == Role::Backup) return {};
   if (hosts_.is_forked() || (node.role == Role::Server && !is_current(process))) return {};
   if (node == kCoordinator) {
     if (std::string wrong = follow_fallback(send.message); !wrong.empty()) return wrong;

@@ -27,8 +27,7 @@ struct TestProcess : Process {
   Script* script = nullptr;                       // The trainer, if that is a script.
   bool is_blocked = false;                        // The script does not begin the batch yet.
   std::unique_ptr<core::ps::CachedModel> cached;  // Only for the first worker of a host.
-  std::uint64_t generation = 0;                   // Of a server or a backup.
-  std::uint64_t takeovers = 0;  // Takeovers before a server became its shard's primary.
+  std::uint64_t generation = 0;                   // Of a server.
   Time progressed{};            // Start of the process, or of its last computation.
   Incarnation incarnation = 0;  // From its last Welcome.
   core::GradientComputed made;  // The last push that it computed.
@@ -54,7 +53,6 @@ class Audit {
   // is checked.
   void expect_policy(const std::string& spec);
   std::string see_coordinator(bool has_new_servers, Fallback fallback);
-  std::string see_promotion(Pid server);
   // The servers of `before` are given up, although they have not been killed yet.
   void see_generation(const core::agent::ClusterMap& before, Site leader);
   std::string see_step(Pid server);
@@ -72,7 +70,7 @@ class Audit {
 
  private:
   bool is_current(const TestProcess& server) const;
-  bool has_healthy_copy(const core::agent::ClusterMap& map, std::uint32_t shard) const;
+  bool is_server_healthy(const core::agent::ClusterMap& map, std::uint32_t shard) const;
   std::string follow_fallback(const protocol::Message& message);
   void follow_code(const protocol::Coding& coding);
   std::string check_garbage(const protocol::Decide& decide);
@@ -85,9 +83,8 @@ class Audit {
   std::deque<TestProcess>& processes_;
   const Topology& topology_;
   const HostChecker& hosts_;
-  std::map<std::uint32_t, std::uint64_t> takeovers_;  // For each shard of this generation.
   std::uint64_t acknowledged_ = 0;  // Last decision that all servers have reported as carried out.
-  // A leader that has given up servers with a healthy copy of each shard. Its checkpoint is now
+  // A leader that has given up healthy servers. Its checkpoint is now
   // the only copy.
   std::optional<Site> keeper_;
   protocol::Coding coding_;           // The code that the coordinator has given to its workers.

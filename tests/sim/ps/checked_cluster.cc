@@ -109,16 +109,6 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     audit_.see_end(pid);
   }
 
-  void promote(Pid backup) override {
-    const auto pid = static_cast<Pid>(processes_.size());
-    Cluster::promote(backup);
-    TestProcess& server = processes_[pid];
-    server.generation = processes_[backup].generation;
-    const std::vector<core::agent::Shard>& shards = hosts_.map(topology_.site_of(pid)).shards;
-    if (server.node.index < shards.size()) server.takeovers = shards[server.node.index].takeovers;
-    fail(audit_.see_promotion(pid));
-  }
-
   // ---- faults
 
   void plan_faults() {
@@ -151,9 +141,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   }
 
   bool is_spared(NodeId node) const {
-    return is_last_copy(node) || std::ranges::any_of(topology_.processes_at(node), [this](Pid pid) {
-             return is_too_early_to_kill(pid);
-           });
+    return std::ranges::any_of(topology_.processes_at(node),
+                               [this](Pid pid) { return is_too_early_to_kill(pid); });
   }
 
   bool has_faults() const override { return !test_.faults.empty() || Cluster::has_faults(); }
@@ -171,16 +160,6 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void finish_compute(Pid pid, std::uint32_t serial) override {
     if (processes_[pid].hang == nullptr) Cluster::finish_compute(pid, serial);
-  }
-
-  bool is_last_copy(NodeId node) const {
-    if (test_.backups == 0 || !test_.hosts.empty()) return false;
-    const bool has_server = !topology_.processes_at(server_node(node.index)).empty();
-    if (node.role != Role::Server) return node.role == Role::Backup && !has_server;
-    const std::vector<core::agent::Shard>& shards = hosts_.map(0).shards;
-    const std::vector<Pid> backups = topology_.processes_at(backup_node(node.index));
-    return !has_server || node.index >= shards.size() || shards[node.index].synced == 0 ||
-           backups.empty() || !answers(backups.back());
   }
 
   // ---- inputs and outputs
@@ -217,10 +196,10 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void log_input(Pid pid, const core::Input& input) {
     static constexpr const char* kNames[] = {
-        "Started",          "Received",      "PeerUp",      "PeerDown",      "TimerFired",
-        "GradientComputed", "Measured",      "ProcessDied", "StopRequested", "MoreComputed",
-        "ScriptTiming",     "Saved",         "TakeOver",    "SaveNow",       "MachinesChanged",
-        "LeaseRenewed",     "BackupDropped", "MainChanged"};
+        "Started",       "Received",         "PeerUp",       "PeerDown",
+        "TimerFired",    "GradientComputed", "Measured",     "ProcessDied",
+        "StopRequested", "MoreComputed",     "ScriptTiming", "Saved",
+        "SaveNow",       "MachinesChanged",  "LeaseRenewed", "MainChanged"};
     static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
     if (const auto* received = std::get_if<core::Received>(&input)) {
       log(pid, cat("<- ", to_string(received->from), " ", protocol::name_of(received->message)));
@@ -364,7 +343,6 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
 SimResult run(TestScenario scenario, const SimOptions& options) {
   scenario.agent.is_script = scenario.script.has_value();
-  if (scenario.backups > 0) scenario.agent.backups = core::agent::Backups::On;
   Quadratic quadratic(scenario.parameter_count);
   LayeredQuadratic layered(scenario.tensors);
   core::GradientSource& builtin =

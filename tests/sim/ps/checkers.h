@@ -106,8 +106,6 @@ class UpdateChecker {
   std::string served(std::uint32_t server, const protocol::Parameters& head,
                      const Payload& payload);
   std::string stepped(const core::ps::Server& server, std::uint32_t index);
-  // The server's backup has taken over, and may be one decision behind.
-  void replaced(std::uint32_t server) { decided_[server] = 0; }
   // Another coordinator leads the run. A decision that no server has carried out is void. A worker
   // begins its step again, unless goes_on() names it.
   void taken_over() {

@@ -30,9 +30,9 @@ class Drawer {
     draw_network();
     draw_faults();
     draw_checkpoints();
-    draw_backups();
+    draw_lost_servers();
     draw_takeovers();
-    draw_other_cuts();
+    draw_evaluator_cut();
     return std::move(scenario_);
   }
 
@@ -149,24 +149,14 @@ class Drawer {
     }
   }
 
-  void draw_backups() {
-    Rng rng = Rng(seed_).stream("replicas");
-    if (rng.chance(1, 2) || scenario_.run.code.starts_with("lowrank")) return;
-    scenario_.backups = 1;
+  void draw_lost_servers() {
+    Rng rng = Rng(seed_).stream("lost servers");
+    if (rng.chance(2, 3)) return;
     for (std::uint64_t n = rng.below(4); n > 0; --n) {
       const auto server = static_cast<std::uint32_t>(rng.below(scenario_.run.servers));
       const Duration most = rng.chance(1, 2) ? seconds(3) : seconds(40);
-      Fault fault{.node = server_node(server), .at = Duration{rng.between(0, most.count())}};
-      if (rng.chance(1, 3)) {
-        fault.node = backup_node(server);
-        fault.restart_after = milliseconds(100);
-      }
-      if (rng.chance(1, 4)) {
-        fault.kind = Fault::Kind::Pause;
-        fault.node = backup_node(server);
-        fault.length = Duration{rng.between(0, 20'000'000'000)};
-      }
-      scenario_.faults.push_back(fault);
+      scenario_.faults.push_back(
+          {.node = server_node(server), .at = Duration{rng.between(0, most.count())}});
     }
   }
 
@@ -238,20 +228,13 @@ class Drawer {
     }
   }
 
-  // Cuts off a backup or the evaluator, which a run can miss for a while.
-  void draw_other_cuts() {
+  // A run can miss its evaluator for a while.
+  void draw_evaluator_cut() {
     Rng rng = Rng(seed_).stream("other cuts");
-    const auto cut = [&](NodeId from, NodeId to) {
-      if (!rng.chance(1, 6)) return;
-      const Duration begin{rng.between(0, Duration(seconds(40)).count())};
-      const Duration length{rng.between(1, Duration(seconds(40)).count())};
-      scenario_.cuts.push_back({from, to, rng.chance(1, 2), begin, begin + length});
-    };
-    if (scenario_.backups > 0) {
-      const auto server = static_cast<std::uint32_t>(rng.below(scenario_.run.servers));
-      cut(server_node(server), backup_node(server));
-    }
-    if (scenario_.run.evaluation.enabled) cut(kEvaluator, kCoordinator);
+    if (!scenario_.run.evaluation.enabled || !rng.chance(1, 6)) return;
+    const Duration begin{rng.between(0, Duration(seconds(40)).count())};
+    const Duration length{rng.between(1, Duration(seconds(40)).count())};
+    scenario_.cuts.push_back({kEvaluator, kCoordinator, rng.chance(1, 2), begin, begin + length});
   }
 
   void when(Fault& fault) {

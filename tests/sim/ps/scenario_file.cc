@@ -45,7 +45,6 @@ NodeId node_of(std::string_view role, const TestScenario& scenario, Rng& rng) {
   if (role == "coordinator") return kCoordinator;
   if (role == "evaluator") return kEvaluator;
   if (role == "server") return server_node(one_of(scenario.run.servers));
-  if (role == "backup") return backup_node(one_of(scenario.run.servers));
   return worker_node({one_of(scenario.run.workers)});
 }
 
@@ -69,9 +68,7 @@ std::vector<Fault> draw_faults(const Json& of, Rng& rng, const TestScenario& sce
 void add_cuts(const Json& of, Rng& rng, TestScenario& scenario) {
   std::vector<NodeId> nodes{kCoordinator, kEvaluator};
   for (std::uint32_t w = 0; w < scenario.run.workers; ++w) nodes.push_back(worker_node({w}));
-  for (std::uint32_t s = 0; s < scenario.run.servers; ++s) {
-    nodes.insert(nodes.end(), {server_node(s), backup_node(s)});
-  }
+  for (std::uint32_t s = 0; s < scenario.run.servers; ++s) nodes.push_back(server_node(s));
   for (const Fault& cut : draw_faults(of, rng, scenario)) {
     for (const NodeId other : nodes) {
       if (other == cut.node) continue;
@@ -126,7 +123,7 @@ Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file) {
     const Json& all = *parsed;
     const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
     while (scenario.run.workers < least) scenario = draw_sound_workers(rng.next());
-    if (auto ok = known(all, {"about", "least_workers", "policies", "samples", "backups", "is_calm",
+    if (auto ok = known(all, {"about", "least_workers", "policies", "samples", "is_calm",
                               "may_fail", "torn_percent", "script", "faults"});
         !ok) {
       return fail(ok.error());
@@ -142,14 +139,11 @@ Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file) {
       scenario.run.code.clear();
     }
     scenario.run.samples = all.value("samples", scenario.run.samples);
-    scenario.backups = all.value("backups", scenario.backups);
-    const bool is_low_rank = scenario.run.code.starts_with("lowrank");  // Sketches exclude backups.
-    if (scenario.backups > 0 && is_low_rank) scenario.run.code.clear();
+    const bool is_low_rank = scenario.run.code.starts_with("lowrank");
     scenario.may_fail = all.value("may_fail", scenario.may_fail && !all.contains("is_calm"));
     if (all.contains("torn_percent")) {
       scenario.torn = {all["torn_percent"], 100};
       scenario.reports_deaths = true;
-      scenario.backups = 0;
       scenario.may_fail = scenario.may_fail || is_low_rank;  // The rank may not fit the model.
       scenario.run.checkpoints.every_samples = 1 + rng.below(1 + scenario.run.samples / 5);
     }

@@ -133,10 +133,7 @@ bool Roster::is_up(NodeId node) const {
 // ---- the model ----
 
 Status Roster::fits(NodeId from, const protocol::Join& join) {
-  if (join.parameter_count < options_.servers) {
-    return misfit(cat("a model of ", join.parameter_count, " parameters cannot be cut over ",
-                      options_.servers, " servers"));
-  }
+  if (join.parameter_count == 0) return misfit("its model has no parameters");
   if (parameter_count_ != 0 && join.parameter_count != parameter_count_) {
     return misfit(cat("its model has ", join.parameter_count, " parameters, the run's has ",
                       parameter_count_));
@@ -177,12 +174,12 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
 }
 
 Status Roster::fits(const std::vector<Tensor>& tensors) const {
-  if (!strategy_.code()) return {};
-  if (strategy_.code()->needs_whole_tensors() && tensors.size() < options_.servers) {
-    return misfit(cat("a model of ", tensors.size(), " tensors cannot be cut between them over ",
-                      options_.servers, " servers, as ", strategy_.code()->spec(), " wants"));
-  }
-  return strategy_.code()->check(tensors);
+  return strategy_.code() ? strategy_.code()->check(tensors) : Status{};
+}
+
+std::uint64_t Roster::max_shards(const protocol::Join& join) const {
+  const bool keeps_tensors_whole = strategy_.code() && strategy_.code()->needs_whole_tensors();
+  return keeps_tensors_whole ? join.tensors.size() : join.parameter_count;
 }
 
 std::vector<std::uint64_t> Roster::cuts() const {

@@ -77,6 +77,8 @@ class Roster {
   // The error says why the process does not fit into the run. The first worker that fits defines
   // the run's model and data.
   Status fits(NodeId from, const protocol::Join& join);
+  // The caller must make sure that the first worker's model has a piece for each server.
+  std::uint64_t max_shards(const protocol::Join& join) const;
   bool has_model() const { return !first_.tensors.empty(); }
   const BatchSplit& split() const { return split_; }
   Epochs epochs() const { return {first_.dataset_size, last_position_}; }
