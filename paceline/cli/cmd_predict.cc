@@ -18,7 +18,8 @@ namespace {
 Result<train::Predictions> predictions_of(const PredictArgs& args) {
   const auto run = store::find_run(args.dir, args.run);
   if (!run) return fail(run.error());
-  const std::filesystem::path newest = store::find_newest_checkpoint(*run).folder;
+  const std::filesystem::path newest =
+      store::find_newest_checkpoint(store::model_folders(*run)).folder;
   const auto model =
       store::read_newest_checkpoint(newest.empty() ? run->checkpoints() : newest,
                                     [](const Error& damage) { launch::notify(to_string(damage)); });

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/checkpoint_copier.h"
 #include "paceline/cluster/consensus.h"
 #include "paceline/cluster/ending.h"
 #include "paceline/cluster/hosts.h"
@@ -70,8 +71,7 @@ class Agent::Impl {
  private:
   // State that exists only while this host is the leader. Each term gets a new one.
   struct Lead {
-    Lead(Parts parts, Workers& workers, bool begins_the_run)
-        : planner(parts, workers, begins_the_run) {}
+    Lead(Parts parts, bool begins_the_run) : planner(parts, begins_the_run) {}
     Planner planner;
     Time plans_at = Time::min();  // Time of the next change, unless news come.
     bool had_lease = true;
@@ -115,6 +115,7 @@ class Agent::Impl {
   Consensus consensus_;
   Workers workers_{parts_};
   Servers servers_{parts_};
+  CheckpointCopier copier_{parts_};
   Requests requests_{parts_};
   Ending ending_{parts_, consensus_, workers_};
   std::optional<Lead> lead_;
@@ -191,10 +192,14 @@ void Agent::Impl::on(const Traffic& traffic) {
 void Agent::Impl::on(const ChildSaid& said) {
   const std::optional<NodeId> node = children_.note(said);
   if (!node) return;
+  if (const auto* cache = std::get_if<CacheSaved>(&said.event)) copier_.note(cache->progress);
   if (node == kCoordinator) {
     const Child& child = *children_.find(kCoordinator);
     may_start_ |= child.listens && !shown_.stopping;
-    if (child.stats) note_progress(*child.stats);
+    if (child.stats) {
+      note_progress(*child.stats);
+      copier_.note(child.stats->checkpoints.newest);
+    }
     plan_soon();
   }
   // Once training has begun, the others go on without a process that cannot start.
@@ -217,6 +222,7 @@ void Agent::Impl::on(const Asked& asked) {
 }
 
 void Agent::Impl::on(const CheckpointFetched& fetched) {
+  copier_.take(fetched);
   if (lead_) lead_->planner.checkpoints().take(fetched);
   plan_soon();
 }
@@ -274,13 +280,14 @@ void Agent::Impl::follow_lead() {
   }
   if (lead_ || !consensus_.is_leader()) return;
   const bool begins_the_run = !std::exchange(has_led_, true) && parts_.self == kFirstHost;
-  lead_.emplace(parts_, workers_, begins_the_run);
+  lead_.emplace(parts_, begins_the_run);
 }
 
 void Agent::Impl::supervise() {
   const bool is_open = may_start_ && !ending_.is_closing();
   const bool leads = lead_ && shown_.leader == parts_.self;
   if (is_open) servers_.match(shown_);
+  if (is_open) copier_.match(shown_);
   workers_.match(shown_, leads, is_open && !ending_.is_leaving());
 }
 
@@ -290,6 +297,7 @@ void Agent::Impl::report() {
   HostReport report{.term = shown_.stamp.term};
   workers_.add_to(report);
   servers_.add_to(report);
+  copier_.add_to(report);
   ending_.add_to(report);
   const Duration pause =
       std::min(options_.election_timeout, options_.lost_after) / kReportsInTimeout;

@@ -39,6 +39,7 @@ struct Options {
   Duration join_timeout = std::chrono::seconds(1800);
   Duration rejoin_timeout = std::chrono::seconds(60);
   Duration save_timeout = std::chrono::seconds(600);
+  Duration checkpoint_every = {};  // With zero, the agent asks for no checkpoints either.
   std::uint64_t seed = 1;
   std::string secret = {};  // Known only to this host. A leader derives new tokens from it.
 };

@@ -202,7 +202,6 @@ TEST(AgentTest, ALostShardRollsBackUntilTheBudgetIsUsedUp) {
   options.restarts = 1;
   Rig rig = training(1, options);
   rig.end(0, server_node(0), 0, 11);
-  EXPECT_EQ(told<SaveNow>(rig.find(0, worker(0))).size(), 1U);
   rig.run(3s);
   EXPECT_TRUE(rig.find(0, kCoordinator)->spawn.coordinator.rolls_back);
   rig.end(0, server_node(0), 0, 11);

@@ -9,16 +9,20 @@
 namespace paceline::core::agent {
 
 void CheckpointSearch::take(const CheckpointFetched& fetched) {
-  if (fetching_ == fetched.from) fetched_ = fetched;
+  if (fetching_ == fetched.fetch) fetched_ = fetched;
 }
 
 bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
+  const SavedProgress& own = map.find(parts_.self)->offer.checkpoint;
+  const SavedProgress before = own;
+  list_checkpoints(map);
+  // A worker of this host has ended, and has left its weights after the coordinator read the disk.
+  const bool is_unread = own != before && (!stats || own.exceeds(stats->checkpoints.newest));
+  if (is_unread && map.stage == Stage::Restoring && parts_.children.living(kCoordinator))
+    return true;
   if (stats == nullptr) return false;
-  std::uint64_t& own = map.find(parts_.self)->offer.checkpoint;
-  // A host that is alone tells nobody, and saves a change of the map.
-  if (map.hosts.size() > 1) own = std::max(own, stats->checkpoints.newest);
-  const std::optional<std::uint64_t>& beyond = stats->checkpoints.awaits_beyond;
-  if (map.stopping) {
+  std::optional<SavedProgress> beyond = stats->checkpoints.awaits_beyond;
+  if (map.is_cut_short()) {
     for (const auto& [id, wait] : std::exchange(waits_, {})) {
       parts_.turn.notify(cat(name_of(map, id),
                              " has a newer checkpoint than this machine. To use it, resume there"));
@@ -26,44 +30,69 @@ bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
     return false;
   }
   if (fetched_ && finish_fetch(map, beyond.has_value())) return true;
-  if (beyond && !fetching_) search(map, std::max(*beyond, own));
+  const Host* const source = fetching_ ? map.find(fetching_->from) : nullptr;
+  if (source == nullptr || source->presence == Presence::Lost) fetching_.reset();
+  if (beyond && !fetching_) {
+    beyond->raise_to(own);
+    search(map, *beyond);
+  }
   if (!beyond && stats->training) waits_.clear();
   return false;
+}
+
+// Only a changed report counts, so a checkpoint on which the search has given up stays out.
+void CheckpointSearch::list_checkpoints(ClusterMap& map) {
+  if (map.hosts.size() == 1) return;  // A host that is alone saves a change of the map.
+  std::erase_if(listed_, [&](const auto& each) { return map.find(each.first) == nullptr; });
+  for (Host& host : map.hosts) {
+    const HostReport* const report = host.is_trusted ? reports_.of(host.id) : nullptr;
+    if (report == nullptr || listed_[host.id] == report->checkpoint) continue;
+    listed_[host.id] = report->checkpoint;
+    host.offer.checkpoint.raise_to(report->checkpoint);
+  }
 }
 
 // A coordinator that has found a replica meanwhile goes on. It has not read this checkpoint, so the
 // map must not call it this host's.
 bool CheckpointSearch::finish_fetch(ClusterMap& map, bool is_awaited) {
-  const auto [from, samples] = *std::exchange(fetched_, std::nullopt);
+  const auto [fetch, progress] = *std::exchange(fetched_, std::nullopt);
+  const HostId from = fetch.from;
   fetching_.reset();
   Host* const source = map.find(from);
   if (!is_awaited || source == nullptr) return false;
-  if (samples) {
-    std::uint64_t& own = map.find(parts_.self)->offer.checkpoint;
-    own = std::max(own, source->offer.checkpoint = *samples);
+  if (progress) {
+    map.find(parts_.self)->offer.checkpoint.raise_to(*progress);
+    // The host may have less than it has offered.
+    SavedProgress& offer = source->offer.checkpoint;
+    (fetch.part == ModelPart::Weights ? offer.weights : offer.optimizer) = progress->of(fetch.part);
     waits_.erase(from);
     return true;
   }
   const Time now = parts_.turn.now;
   Wait& wait = waits_.try_emplace(from, Wait{now}).first->second;
   wait.retry_at = now + parts_.options.election_timeout;
-  const bool is_final = samples.error().code != Code::Unavailable ||
+  const bool is_final = progress.error().code != Code::Unavailable ||
                         now >= wait.since + parts_.options.rejoin_timeout;
-  if (is_final) give_up(map, *source, to_string(samples.error()));
+  if (is_final) give_up(map, *source, to_string(progress.error()));
   return false;
 }
 
 // The hosts that are present come first, because they may be lost too while the run waits.
-void CheckpointSearch::search(ClusterMap& map, std::uint64_t beyond) {
+void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond) {
   Turn& turn = parts_.turn;
   const Duration limit = parts_.options.rejoin_timeout;
-  const auto rank = [](const Host& host) {
-    return std::pair(host.presence != Presence::Lost, host.offer.checkpoint);
+  const auto has_newer_state = [&](const Host& host) {
+    return offered_checkpoint(host).optimizer > beyond.optimizer;
+  };
+  const ModelPart part =
+      std::ranges::any_of(map.hosts, has_newer_state) ? ModelPart::Optimizer : ModelPart::Weights;
+  const auto rank = [&](const Host& host) {
+    return std::pair(host.presence != Presence::Lost, host.offer.checkpoint.of(part));
   };
   std::map<HostId, Wait> waits;
   const Host* best = nullptr;
   for (Host& host : map.hosts) {
-    if (offered_checkpoint(host) <= beyond) continue;
+    if (!offered_checkpoint(host).exceeds(beyond)) continue;
     const Wait wait = waits_.try_emplace(host.id, Wait{turn.now}).first->second;
     if (host.presence == Presence::Lost && turn.has_come(wait.since + limit)) {
       give_up(map, host, cat("it has not come back within ", fixed(to_seconds(limit), 0), " s"));
@@ -83,15 +112,17 @@ void CheckpointSearch::search(ClusterMap& map, std::uint64_t beyond) {
                     ", which has a checkpoint (cluster.rejoin_timeout)"));
   } else if (turn.has_come(wait.retry_at)) {
     if (wait.retry_at == Time{})
-      turn.notify(cat("no worker has the newest model, so the run takes the checkpoint of ", name));
-    turn.emit(FetchCheckpoint{*(fetching_ = best->id)});
+      turn.notify(
+          cat("the run takes the checkpoint of ", name, ", which is newer than this machine's"));
+    fetching_ = {.from = best->id, .part = part, .is_urgent = true, .asked = turn.now};
+    turn.emit(*fetching_);
   }
 }
 
 void CheckpointSearch::give_up(const ClusterMap& map, Host& host, const std::string& why) {
   parts_.turn.notify(
       cat("the run goes on without the checkpoint of ", name_of(map, host.id), ": ", why));
-  host.offer.checkpoint = 0;
+  host.offer.checkpoint = {};
   waits_.erase(host.id);
 }
 

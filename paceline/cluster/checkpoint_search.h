@@ -5,11 +5,12 @@
 #include <string>
 
 #include "paceline/cluster/parts.h"
+#include "paceline/cluster/reports.h"
 
 namespace paceline::core::agent {
 
-// Only a leader writes checkpoints, so after a change of leader the newest one may be on another
-// disk. The map says which host has which checkpoint. A coordinator that would go on from an older
+// After a change of leader, the newest checkpoint may be on another disk. Each host reports its
+// checkpoints, and the map lists them. A coordinator that would go on from an older
 // model waits instead. A CheckpointSearch then fetches the newer checkpoint for the next
 // coordinator, or waits for its host. If neither works, it clears that checkpoint in the map, which
 // ends the coordinator's wait.
@@ -18,7 +19,7 @@ namespace paceline::core::agent {
 // time.
 class CheckpointSearch {
  public:
-  explicit CheckpointSearch(Parts parts) : parts_(parts) {}
+  CheckpointSearch(Parts parts, const Reports& reports) : parts_(parts), reports_(reports) {}
 
   void take(const CheckpointFetched& fetched);
   // `stats` are those of this host's coordinator, or null. Returns true if this host has got a
@@ -32,13 +33,16 @@ class CheckpointSearch {
     bool is_announced = false;
   };
 
+  void list_checkpoints(ClusterMap& map);
   bool finish_fetch(ClusterMap& map, bool is_awaited);
-  void search(ClusterMap& map, std::uint64_t beyond);
+  void search(ClusterMap& map, const SavedProgress& beyond);
   void give_up(const ClusterMap& map, Host& host, const std::string& why);
 
   Parts parts_;
-  std::map<HostId, Wait> waits_;  // The hosts with a newer checkpoint.
-  std::optional<HostId> fetching_;
+  const Reports& reports_;
+  std::map<HostId, SavedProgress> listed_;  // The last report of each host that the map has got.
+  std::map<HostId, Wait> waits_;            // The hosts with a newer checkpoint.
+  std::optional<FetchCheckpoint> fetching_;
   std::optional<CheckpointFetched> fetched_;
 };
 

@@ -19,23 +19,30 @@ class CheckpointSearchTest : public testing::Test {
   CheckpointSearchTest() {
     rig_.trains = true;
     rig_.stats.samples.applied = 140;
-    rig_.stats.checkpoints.newest = 133;
+    rig_.stats.checkpoints.newest = {133, 133};
     rig_.run(3s);
     rig_.hosts[0].is_off = true;
-    rig_.stats = {.checkpoints = {.awaits_beyond = 0}};
+    rig_.stats = {.checkpoints = {.awaits_beyond = SavedProgress{}}};
     rig_.run(10s);
     leader_ = rig_.map(1).leader;
+  }
+  std::vector<HostId> sources() {
+    std::vector<HostId> hosts;
+    for (const FetchCheckpoint& fetch : leader().fetches) {
+      if (fetch.is_urgent) hosts.push_back(fetch.from);
+    }
+    return hosts;
   }
   HostId reboot() {
     Offer offer = Rig::offer("0");
     offer.key = "another key";
-    offer.checkpoint = 133;
+    offer.checkpoint = {133, 133};
     return rig_.join(leader_, offer);
   }
   Rig::Node& leader() { return rig_.hosts[leader_]; }
   const CoordinatorStart& start() { return rig_.find(leader_, kCoordinator)->spawn.coordinator; }
   bool holds_the_coordinator() {
-    return Machines(rig_.map(leader_).machines(leader_), 0).has_newer_checkpoint(0);
+    return Machines(rig_.map(leader_).machines(leader_), 0).has_newer_checkpoint({});
   }
 
   Rig rig_{{.is_script = true, .engine = Engine::Lockstep}, 3};
@@ -46,9 +53,9 @@ TEST_F(CheckpointSearchTest, TakesTheCheckpointOfAMachineThatHasRebooted) {
   EXPECT_THAT(leader().screen, HasSubstr("waits up to 60 s for host0"));
   const HostId back = reboot();
   rig_.run(1s);
-  EXPECT_THAT(leader().fetches, ElementsAre(back));
+  EXPECT_THAT(sources(), ElementsAre(back));
   const std::uint64_t term = start().term;
-  rig_.give(leader_, CheckpointFetched{back, 133});
+  rig_.give(leader_, CheckpointFetched{leader().fetches.back(), SavedProgress{133, 133}});
   rig_.run(1s);
   EXPECT_EQ(start().term, term + 1);
   EXPECT_EQ(start().reached, 140U);
@@ -66,10 +73,12 @@ TEST_F(CheckpointSearchTest, WaitsALimitedTime) {
 TEST_F(CheckpointSearchTest, TriesAgainAfterABrokenLinkButNotAfterDamage) {
   const HostId back = reboot();
   rig_.run(1s);
-  rig_.give(leader_, CheckpointFetched{back, fail(Code::Unavailable, "it does not answer")});
+  rig_.give(leader_, CheckpointFetched{leader().fetches.back(),
+                                       fail(Code::Unavailable, "it does not answer")});
   rig_.run(5s);
-  EXPECT_THAT(leader().fetches, ElementsAre(back, back));
-  rig_.give(leader_, CheckpointFetched{back, fail(Code::Corruption, "it is damaged")});
+  EXPECT_THAT(sources(), ElementsAre(back, back));
+  rig_.give(leader_,
+            CheckpointFetched{leader().fetches.back(), fail(Code::Corruption, "it is damaged")});
   rig_.run(5s);
   EXPECT_FALSE(holds_the_coordinator());
   EXPECT_THAT(leader().screen, HasSubstr("it is damaged"));
@@ -85,13 +94,60 @@ TEST_F(CheckpointSearchTest, AStopEndsTheWaitAndNamesTheMachine) {
 TEST(CheckpointSearch, TakesNothingFromAnUntrustedMachine) {
   Rig rig({.is_script = true, .engine = Engine::Lockstep, .trusts_all = false});
   Offer offer = Rig::offer("rented");
-  offer.checkpoint = 1000;
+  offer.checkpoint = {1000, 1000};
   rig.join(0, offer);
   rig.trains = true;
-  rig.stats.checkpoints.awaits_beyond = 0;
+  rig.stats.checkpoints.awaits_beyond = SavedProgress{};
   rig.run(5s);
-  EXPECT_THAT(rig.hosts[0].fetches, IsEmpty());
-  EXPECT_FALSE(Machines(rig.map(0).machines(0), 0).has_newer_checkpoint(0));
+  rig.stats.checkpoints.newest = {5, 5};
+  rig.run(5s);
+  for (const HostId id : {0U, 1U}) EXPECT_THAT(rig.hosts[id].fetches, IsEmpty());
+  EXPECT_FALSE(Machines(rig.map(0).machines(0), 0).has_newer_checkpoint({}));
+}
+
+TEST(CheckpointCopier, OneOtherHostCopiesEachCheckpointUntilItsDiskIsFull) {
+  for (const Engine engine : {Engine::Lockstep, Engine::ParameterServer}) {
+    Rig rig({.engine = engine}, 3);
+    rig.trains = true;
+    const auto write = [&](std::uint64_t samples) {
+      rig.stats.checkpoints.newest = {samples, samples};
+      rig.run(3s);
+    };
+    const std::vector<FetchCheckpoint>& fetches = rig.hosts[1].fetches;
+    write(10);
+    write(20);
+    ASSERT_EQ(fetches.size(), 1U) << "one copy runs at a time";
+    EXPECT_FALSE(fetches[0].is_urgent);
+    rig.give(1, CheckpointFetched{fetches[0], SavedProgress{10, 10}});
+    EXPECT_EQ(rig.map(0).find(1)->offer.checkpoint.optimizer, 10U);
+    EXPECT_THAT(rig.hosts[2].fetches, IsEmpty());
+    rig.give(1, CheckpointFetched{fetches.at(1), fail(Code::Refused, "the disk is full")});
+    rig.run(1s);
+    EXPECT_THAT(rig.hosts[1].screen, HasSubstr("the disk is full"));
+    EXPECT_EQ(rig.hosts[2].fetches.size(), 1U);
+  }
+}
+
+TEST(EarlyCheckpoints, ComeAfterTheStartAndWhenOneHostIsLeftWithTheModel) {
+  Rig rig({.is_script = true, .engine = Engine::Lockstep, .checkpoint_every = 1h}, 2);
+  rig.trains = true;
+  rig.stats.model.parameter_count = 10'000'000;
+  rig.stats.workers.assign(4, {.state = WorkerStats::State::Computing});
+  const auto requests_after = [&](int seconds) {
+    for (int second = 0; second < seconds; ++second, ++rig.stats.samples.applied) rig.run(1s);
+    return std::ranges::count_if(rig.find(0, kCoordinator)->told, [](const Command& command) {
+      return std::holds_alternative<SaveNow>(command);
+    });
+  };
+  EXPECT_EQ(requests_after(4), 0) << "this model takes a while to write";
+  EXPECT_EQ(requests_after(6), 1);
+  ++rig.stats.checkpoints.written;
+  rig.stats.workers[2].state = WorkerStats::State::Out;
+  EXPECT_EQ(requests_after(20), 1);
+  rig.stats.workers[3].state = WorkerStats::State::SitsOut;
+  EXPECT_EQ(requests_after(3), 2);
+  ++rig.stats.checkpoints.written;
+  EXPECT_EQ(requests_after(20), 2);
 }
 
 TEST(RestartedHost, CountsAsLostBeforeItsMachineJoinsAgain) {

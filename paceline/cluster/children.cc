@@ -15,7 +15,7 @@ struct Notes {
   void operator()(const Listening&) const { child.listens = true; }
   void operator()(const Stats& stats) const { child.stats = stats.stats; }
   void operator()(const ModelSaved& saved) const { child.saved = saved; }
-  void operator()(const CacheSaved&) const { child.is_saving = false; }
+  void operator()(const CacheSaved&) const {}  // See CheckpointCopier.
   void operator()(const CannotStart& cannot) const {
     child.stop = Stop{exit_code_of(cannot.error), to_string(cannot.error)};
   }
@@ -73,7 +73,6 @@ void Children::spawn(Spawn spawn) {
 void Children::tell(NodeId node, Command command) {
   Child* const child = living(node);
   if (child == nullptr) return;
-  child->is_saving |= std::holds_alternative<SaveNow>(command);
   turn_.emit(Tell{child->id, std::move(command)});
 }
 

@@ -28,7 +28,6 @@ struct Child {
   // ---- a worker
   bool is_main = false;
   bool acts_as_main = false;  // It has started as the main worker, or has said ActsAsMain since.
-  bool is_saving = false;     // It has not answered SaveNow yet.
   std::optional<ExitCode> script_end = {};
   std::optional<WorkerRefused> refusal = {};
   std::optional<std::uint64_t> out_of_memory = {};

@@ -30,9 +30,9 @@ struct Offer {
   // Another agent of the run stands for this machine, because a job scheduler has started one for
   // each GPU. A machine has one vote.
   bool is_secondary = false;
-  // Checkpoint::samples of the newest checkpoint of this run on its disk, or 0. The leader raises
-  // its own, and clears that of a host from which it cannot get the checkpoint.
-  std::uint64_t checkpoint = 0;
+  // The checkpoints of this run on its disk. The leader keeps this up to date, and clears it if it
+  // cannot get them.
+  SavedProgress checkpoint = {};
   bool operator==(const Offer&) const = default;
 };
 
@@ -53,16 +53,20 @@ struct Host {
   bool votes = false;          // Changed only by Consensus.
   bool is_unfit = false;       // Its servers keep failing, so it gets no more shards.
   bool has_restarted = false;  // It is lost, and its machine has joined as a new host.
+  bool is_disk_full = false;   // It could not store the copy of a checkpoint.
   bool operator==(const Host&) const = default;
 };
 
 inline bool is_expelled(const Host& host) { return host.presence == Presence::Expelled; }
 
-// Returns the host's Offer::checkpoint if a leader may fetch it, or else 0. A checkpoint decides
-// the weights, so the run takes none from a host that it does not trust.
-inline std::uint64_t offered_checkpoint(const Host& host) {
-  const bool is_usable = host.is_trusted && !is_expelled(host) && !host.offer.address.empty();
-  return is_usable ? host.offer.checkpoint : 0;
+// Returns what a leader may fetch of the host's Offer::checkpoint. A checkpoint decides the
+// weights, so the run takes none from a host that it does not trust. The run waits for a lost host
+// only if that host has newer weights. A lost leader often has a newer optimizer state than its
+// last copy.
+inline SavedProgress offered_checkpoint(const Host& host) {
+  if (!host.is_trusted || is_expelled(host) || host.offer.address.empty()) return {};
+  if (host.presence == Presence::Lost) return {.weights = host.offer.checkpoint.weights};
+  return host.offer.checkpoint;
 }
 
 enum class Stage : std::uint8_t {
@@ -121,6 +125,8 @@ struct ClusterMap {
   const Host* find_key(const std::string& key) const;
   // Returns where the node belongs. It returns null if that host is lost or expelled.
   std::optional<HostId> host_of(NodeId node) const;
+  // Somebody has stopped the run, or it has failed. It then waits for no checkpoint.
+  bool is_cut_short() const { return stopping && stopping->exit_code != ExitCode::Ok; }
   // Describes the hosts to a coordinator on the host `here`.
   std::vector<Machine> machines(HostId here) const;
   bool operator==(const ClusterMap&) const = default;

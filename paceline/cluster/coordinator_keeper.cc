@@ -1,12 +1,14 @@
 #include "paceline/cluster/coordinator_keeper.h"
 
+#include <algorithm>
 #include <chrono>
 #include <utility>
+
+#include "paceline/core/failures.h"
 
 namespace paceline::core::agent {
 namespace {
 
-constexpr Duration kSavingCache = std::chrono::seconds(30);
 constexpr std::size_t kMaxLosses = 100;
 
 bool rolls_back(const ClusterMap& map) {
@@ -16,22 +18,32 @@ bool rolls_back(const ClusterMap& map) {
 
 }  // namespace
 
+RunHistory history_of(const CoordinatorStart& start, std::uint64_t generation,
+                      std::shared_ptr<const Checkpoint> resume, std::optional<RunStats> before) {
+  for (Failure loss : before ? start.losses : std::vector<Failure>{}) {
+    if (start.has_trained) loss.at = before->now - before->started;
+    add_failure(*before, std::move(loss));
+  }
+  return {.resume = std::move(resume),
+          .term = start.term,
+          .before = std::move(before),
+          .generation = generation,
+          .reached = start.reached,
+          .restores = start.rolls_back && start.has_trained};
+}
+
 void CoordinatorKeeper::replace(const ClusterMap& map, Time not_before) {
   parts_.children.dismiss(kCoordinator);
   wanted_ = map.coordinator;
   not_before_ = not_before;
-  // The first worker's copy of the model may be newer than the last checkpoint.
-  if (map.stage != Stage::Restoring || saves_until_) return;
-  workers_.save_cache();
-  saves_until_ = parts_.turn.now + kSavingCache;
 }
 
 void CoordinatorKeeper::add_loss(const Failure& loss) {
   if (losses_.size() < kMaxLosses) losses_.push_back(loss);
 }
 
-bool CoordinatorKeeper::match(const ClusterMap& map, Time lease) {
-  const bool starts = may_start(map);
+bool CoordinatorKeeper::match(const ClusterMap& map, Time lease, bool is_current) {
+  const bool starts = may_start(map, is_current);
   if (starts) start(map, lease);
   if (const Child* const child = parts_.children.living(kCoordinator)) {
     inform(map, lease);
@@ -40,15 +52,20 @@ bool CoordinatorKeeper::match(const ClusterMap& map, Time lease) {
   return starts;
 }
 
-bool CoordinatorKeeper::may_start(const ClusterMap& map) {
+bool CoordinatorKeeper::may_start(const ClusterMap& map, bool is_current) {
   if (wanted_ != map.coordinator || map.leader != parts_.self) return false;
-  if (saves_until_ && workers_.is_saving() && !parts_.turn.has_come(*saves_until_)) return false;
+  // The map must list all checkpoints before a coordinator chooses among them. A host that does not
+  // report becomes lost.
+  const auto is_unknown = [&](const Host& host) {
+    return host.presence == Presence::Active && host.is_trusted && !reports_.of(host.id);
+  };
+  if (map.stage == Stage::Restoring && (!is_current || std::ranges::any_of(map.hosts, is_unknown)))
+    return false;
   return parts_.turn.has_come(not_before_) && parts_.children.is_free(kCoordinator);
 }
 
 void CoordinatorKeeper::start(const ClusterMap& map, Time lease) {
   wanted_.reset();
-  saves_until_.reset();
   stopping_.reset();
   suspected_.reset();
   stamp_ = map.stamp;

@@ -132,7 +132,7 @@ void retire_restarted_hosts(ClusterMap& map, HostId first_new, Reports& reports,
       } else {
         if (fresh.offer.workers <= old.offer.workers) fresh.first_worker = old.first_worker;
         old.offer.workers = 0;
-        old.offer.checkpoint = 0;
+        old.offer.checkpoint = {};
       }
       old.presence = Presence::Lost;
       old.has_restarted = true;
@@ -151,7 +151,10 @@ void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
   for (Host& host : map.hosts) {
     host.presence = presence_of(host, host.id == map.leader, reports, options);
     host.has_restarted &= host.presence == Presence::Lost;
-    if (const HostReport* const report = reports.of(host.id)) host.is_unfit |= report->is_unfit;
+    if (const HostReport* const report = reports.of(host.id)) {
+      host.is_unfit |= report->is_unfit;
+      host.is_disk_full = report->is_disk_full;
+    }
   }
   std::erase_if(map.hosts, [&](const Host& host) {
     if (host.presence == Presence::Active || is_expelled(host)) return false;

@@ -31,8 +31,10 @@ struct ModelSaved {
   bool is_complete = false;  // The run has trained to its end.
   std::string folder = {};
 };
-// A worker has answered SaveNow. It may have had no model to write.
-struct CacheSaved {};
+// A worker has written its copy of the model to this host's disk.
+struct CacheSaved {
+  SavedProgress progress;
+};
 struct CannotStart {
   Error error;
 };
@@ -105,10 +107,20 @@ struct Asked {
   std::uint64_t id = 0;  // Exactly one Reply has this id.
   Request request;
 };
-// The answer to FetchCheckpoint. After Code::Unavailable another try may succeed.
-struct CheckpointFetched {
+// This is an output. The driver copies the checkpoint in which that host has the newest `part`. It
+// ends an earlier fetch.
+struct FetchCheckpoint {
   HostId from = 0;
-  Result<std::uint64_t> samples = 0;  // Checkpoint::samples
+  ModelPart part = ModelPart::Optimizer;
+  // The run waits for it, so it takes the whole link. If the disk is full, it goes to memory.
+  bool is_urgent = false;
+  Time asked{};  // Tells two fetches apart.
+  bool operator==(const FetchCheckpoint&) const = default;
+};
+// After Code::Unavailable another try may succeed. Code::Refused means that this host has no room.
+struct CheckpointFetched {
+  FetchCheckpoint fetch;
+  Result<SavedProgress> progress = SavedProgress{};
 };
 using Input =
     std::variant<Tick, Heard, Traffic, ChildSaid, ChildEnded, Signalled, Asked, CheckpointFetched>;
@@ -154,10 +166,6 @@ using Command =
 struct Tell {
   ChildId child = 0;
   Command command;
-};
-// The driver copies that host's newest checkpoint of this run to this host's disk.
-struct FetchCheckpoint {
-  HostId from = 0;
 };
 // The user reads this text.
 struct Notify {

@@ -62,7 +62,9 @@ struct HostReport {
   std::optional<RunEnd> script_end = {};  // The main script has ended here.
   std::optional<RunEnd> stop = {};        // Somebody has told this host to stop the run.
   bool is_leaving = false;
-  bool is_unfit = false;  // See Host::is_unfit.
+  bool is_unfit = false;          // See Host::is_unfit.
+  SavedProgress checkpoint = {};  // The checkpoints that it has got since it joined.
+  bool is_disk_full = false;      // As in Host.
   bool operator==(const HostReport&) const = default;
 };
 

@@ -9,6 +9,7 @@
 #include "paceline/cluster/device_failures.h"
 #include "paceline/cluster/hosts.h"
 #include "paceline/cluster/placement.h"
+#include "paceline/cluster/workers.h"
 
 namespace paceline::core::agent {
 namespace {
@@ -21,7 +22,7 @@ void request_stop(ClusterMap& map, const RunEnd& end) {
   if (!map.stopping || (is_urgent && !is_stop_request(map.stopping->exit_code))) map.stopping = end;
 }
 
-Failure failure_from(const Loss& loss, const RunStats* stats) {
+Failure failure_from(const Loss& loss) {
   const Death& death = loss.death;
   return {.node = loss.node,
           .cause = death.signal != 0      ? FailureCause::Signal
@@ -29,22 +30,21 @@ Failure failure_from(const Loss& loss, const RunStats* stats) {
                                           : FailureCause::Silence,
           .signal = static_cast<int>(death.signal),
           .exit_code = static_cast<int>(death.exit_code),
-          .text = death.cause,
-          .at = stats != nullptr && stats->training ? stats->now - stats->started : Time{}};
+          .text = death.cause};
 }
 
 }  // namespace
 
-Planner::Planner(Parts parts, Workers& workers, bool begins_the_run)
+Planner::Planner(Parts parts, bool begins_the_run)
     : parts_(parts),
       reports_(parts.turn),
       shards_(parts, reports_),
-      coordinator_(parts, workers),
+      coordinator_(parts, reports_),
       restarts_(parts.options.restarts),
       begins_the_run_(begins_the_run) {}
 
 void Planner::match(const ClusterMap& map, Time lease, bool is_current) {
-  if (coordinator_.match(map, lease)) reports_.repeat_deaths();
+  if (coordinator_.match(map, lease, is_current)) reports_.repeat_deaths();
   if (!is_current || parts_.children.living(kCoordinator) == nullptr) return;
   for (auto& [node, died] : reports_.take_deaths()) {
     parts_.children.tell(kCoordinator, std::move(died));
@@ -62,6 +62,7 @@ void Planner::plan(ClusterMap& map) {
   if (map.engine == Engine::ParameterServer) plan_shards(map);
   if (map.engine == Engine::Lockstep) map.shards = place_aggregators(map);
   if (checkpoints_.advance(map, stats())) next_coordinator(map, true, parts_.turn.now);
+  early_checkpoints_.advance(map, stats());
   watch_coordinator(map);
 }
 
@@ -113,7 +114,7 @@ void Planner::plan_stop(ClusterMap& map) {
   if (report != nullptr && report->stop && successor_of(map, parts_.self) == nullptr) {
     request_stop(map, *report->stop);
   }
-  if (!map.stopping || map.stopping->exit_code == ExitCode::Ok) return;
+  if (!map.is_cut_short()) return;
   stopping_since_ = stopping_since_.value_or(parts_.turn.now);
   if (parts_.turn.has_come(*stopping_since_ + parts_.options.save_timeout + kAfterSaving)) {
     termination_ = forced_termination(map, *map.stopping);
@@ -235,7 +236,7 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
     due = restarts_.after_death(*due, has_asked ? kSigKill : static_cast<int>(loss.death.signal));
     if (!due) return false;
   }
-  coordinator_.add_loss(failure_from(loss, stats()));
+  coordinator_.add_loss(failure_from(loss));
   const std::uint64_t generation = map.generation;
   next_coordinator(map, needs_generation, *due);
   parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,
@@ -246,6 +247,7 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
 
 void Planner::next_coordinator(ClusterMap& map, bool needs_generation, Time not_before) {
   needs_generation |= map.stage == Stage::New && parts_.options.is_resumed;
+  needs_generation |= map.stage == Stage::Restoring;  // So a restore always finds empty servers.
   for (std::uint32_t index = 0; index < map.shards.size(); ++index) {
     const ServerReport* const server = reports_.of_server(map, index);
     needs_generation |= server != nullptr && server->death;

@@ -5,6 +5,7 @@
 
 #include "paceline/cluster/checkpoint_search.h"
 #include "paceline/cluster/coordinator_keeper.h"
+#include "paceline/cluster/early_checkpoints.h"
 #include "paceline/cluster/reports.h"
 #include "paceline/cluster/restarts.h"
 #include "paceline/cluster/shard_planner.h"
@@ -27,7 +28,7 @@ namespace paceline::core::agent {
 class Planner {
  public:
   // With `begins_the_run`, the map's coordinator has never been started.
-  Planner(Parts parts, Workers& workers, bool begins_the_run);
+  Planner(Parts parts, bool begins_the_run);
 
   Reports& reports() { return reports_; }
   CheckpointSearch& checkpoints() { return checkpoints_; }
@@ -57,7 +58,8 @@ class Planner {
   Reports reports_;
   ShardPlanner shards_;
   CoordinatorKeeper coordinator_;
-  CheckpointSearch checkpoints_{parts_};
+  CheckpointSearch checkpoints_{parts_, reports_};
+  EarlyCheckpoints early_checkpoints_{parts_};
   Restarts restarts_;  // Losses of the coordinator and of this host's shards.
   bool begins_the_run_;
   bool has_taken_over_ = false;

@@ -27,7 +27,9 @@ HostReport own_part(const ClusterMap& map, const Host& host, const HostReport& s
   HostReport report{.script_end = said.script_end,
                     .stop = said.stop,
                     .is_leaving = said.is_leaving,
-                    .is_unfit = said.is_unfit};
+                    .is_unfit = said.is_unfit,
+                    .checkpoint = said.checkpoint,
+                    .is_disk_full = said.is_disk_full};
   make_sound(report.script_end);
   make_sound(report.stop);
   std::set<NodeId> seen;

@@ -177,14 +177,7 @@ void Workers::tell_all(const Command& command) {
   }
 }
 
-void Workers::save_cache() {
-  if (!is_saving()) parts_.children.tell(first_, SaveNow{});
-}
-
-bool Workers::is_saving() const {
-  const Child* const child = parts_.children.living(first_);
-  return child != nullptr && child->is_saving && !child->stop;
-}
+void Workers::save_cache() { parts_.children.tell(first_, SaveNow{}); }
 
 bool Workers::have_stopped() const {
   return std::ranges::none_of(slots_, [&](const auto& each) {

@@ -27,8 +27,7 @@ class Workers {
   void start_anew();
 
   void tell_all(const Command& command);
-  void save_cache();  // The first worker writes its cached model.
-  bool is_saving() const;
+  void save_cache();          // The first worker writes its cached model.
   bool have_stopped() const;  // No worker takes part in the run any more.
   // Once no worker will run again, this returns the exit code that their ends call for.
   std::optional<ExitCode> outcome() const;

@@ -197,6 +197,9 @@ void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier,
   checkpoint.optimizer_configs = earlier.optimizer_configs;
   checkpoint.scalars = scalars_of(earlier, checkpoint.tensors);
   checkpoint.optimizer = earlier.optimizer;
+  checkpoint.optimizer_lag =
+      checkpoint.samples - std::min(checkpoint.samples, earlier.saved_progress().optimizer);
+  checkpoint.edits = earlier.edits;
 }
 
 }  // namespace paceline::core

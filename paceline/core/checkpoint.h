@@ -12,6 +12,7 @@
 #include "paceline/base/tensor.h"
 #include "paceline/core/batch_split.h"
 #include "paceline/core/run_stats.h"
+#include "paceline/core/saved_progress.h"
 #include "paceline/protocol/messages.h"
 
 // The weights alone are not enough to resume a run. Without the optimizer's state the next steps
@@ -55,7 +56,11 @@ struct Checkpoint {
   std::vector<protocol::Fact> facts = {};  // What a resumed script is compared with (agreement.h).
   std::vector<Difference> edits = {};      // As in RunStats.
   std::string file = {};                   // Path of the model, if it was read from a disk.
+  // Samples that the optimizer's state has not seen, because the weights come from a worker. If
+  // there is no such state at all, this equals `samples`.
+  std::uint64_t optimizer_lag = 0;
 
+  SavedProgress saved_progress() const { return {samples, samples - optimizer_lag}; }
   // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.
   void read(std::size_t vector, std::uint64_t begin, std::uint64_t count,
             const std::function<void(std::span<const float>)>& take) const;
@@ -102,8 +107,8 @@ Payload part_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors, s
 // Returns the optimizer's scalars in the order of `tensors`, which must fit the checkpoint.
 std::vector<float> scalars_of(const Checkpoint& checkpoint, std::span<const Tensor> tensors);
 
-// Copies the optimizers' state from an earlier checkpoint of the same run. Does nothing if that
-// checkpoint has another model.
+// Copies the optimizers' state and the edits from an earlier checkpoint of the run. Does nothing if
+// that checkpoint has another model.
 void take_optimizers(Checkpoint& checkpoint, const Checkpoint& earlier,
                      const MakeDraft& make_draft = make_memory_draft);
 

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "paceline/base/ids.h"
+#include "paceline/core/saved_progress.h"
 
 namespace paceline::core {
 
@@ -19,9 +20,8 @@ struct Machine {
   HostId id = 0;                            // A new host may get the ranks of an old one.
   // The worker whose script prints and saves, set on one machine. If none has it, it is worker 0.
   std::optional<std::uint32_t> main_worker = {};
-  bool is_trusted = true;  // Otherwise it never leads, and holds no shards.
-  // Checkpoint::samples of its newest checkpoint of this run, or 0 if the run cannot get one there.
-  std::uint64_t checkpoint = 0;
+  bool is_trusted = true;         // Otherwise it never leads, and holds no shards.
+  SavedProgress checkpoint = {};  // Its checkpoints of this run, as far as the run can get them.
   bool operator==(const Machine&) const = default;
 };
 

@@ -69,10 +69,10 @@ bool Machines::has_other_hosts() const {
   return std::ranges::any_of(all_, [](const Machine& m) { return m.is_present && !m.is_local; });
 }
 
-bool Machines::has_newer_checkpoint(std::uint64_t samples) const {
+bool Machines::has_newer_checkpoint(SavedProgress known) const {
   const auto here = std::ranges::find_if(all_, &Machine::is_local);
-  if (here != all_.end()) samples = std::max(samples, here->checkpoint);
-  return std::ranges::any_of(all_, [&](const Machine& m) { return m.checkpoint > samples; });
+  if (here != all_.end()) known.raise_to(here->checkpoint);
+  return std::ranges::any_of(all_, [&](const Machine& m) { return m.checkpoint.exceeds(known); });
 }
 
 bool Machines::may_regain_workers() const {

@@ -36,8 +36,8 @@ class Machines {
   bool share_a_host(WorkerId one, WorkerId other) const;
   std::vector<WorkerId> present_workers() const;
   bool has_other_hosts() const;  // Another host is present.
-  // Another host has a checkpoint beyond `samples` (Checkpoint::samples), and beyond this host's.
-  bool has_newer_checkpoint(std::uint64_t samples) const;
+  // Another host has a checkpoint beyond `known`, and beyond this host's.
+  bool has_newer_checkpoint(SavedProgress known) const;
   // A host with workers is absent, or this host has no workers.
   bool may_regain_workers() const;
   WorkerId main() const { return main_; }

@@ -37,18 +37,17 @@ Copies policy_copies(const HostLoad& load) {
   const double workers = load.workers;
   const Copies worker{4, 12};
   const double state = 4 + 4.0 * load.server_vectors;
-  // The servers also hold a snapshot and a push of each worker. Backups, or the shards of a slow
-  // host, double that.
-  const double servers =
-      (state + 4 + 4.0 * load.all_workers) * std::min(load.hosts, 2U) / load.hosts;
-  const double checkpoint = state / load.hosts;  // The leader can collect these in files.
-  return {workers * worker.least + (load.hosts == 1 ? state : 0),
+  // The servers also hold a snapshot and a push of each worker.
+  const double servers = (state + 4 + 4.0 * load.all_workers) * load.server_share;
+  const double checkpoint = state * load.server_share;  // The leader can collect these in files.
+  return {workers * worker.least + state * load.server_share,
           workers * worker.peak + servers + checkpoint};
 }
 
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
-  if (!load.is_lockstep) ways += "add machines, which share the servers' work, ";
+  if (!load.is_lockstep && load.server_share > 0)
+    ways += "spread the servers over more machines with --set cluster.server_hosts=N, ";
   return ways + "freeze the parameters that need no training, or use a machine with more memory";
 }
 

@@ -25,6 +25,7 @@ struct HostLoad {
   std::uint32_t hosts = 1;
   std::uint32_t server_vectors = 0;  // Floats per parameter in the servers' optimizer.
   OwnMemory own = {};
+  double server_share = 1;  // Part of the model that this host's servers hold.
 };
 
 // Both numbers count bytes of all the host's processes. They leave out activations, data and code.

@@ -58,10 +58,12 @@ TEST(MemoryNeed, WarnsIfOnlyTheJournalOfExactStepsDoesNotFit) {
       << "exact steps have a journal, but no base on either worker";
 }
 
-TEST(MemoryNeed, MoreHostsShareTheServers) {
+TEST(MemoryNeed, OnlyTheHostsOfTheServersShareThem) {
   HostLoad load{.is_lockstep = false, .parameters = kBillion, .all_workers = 4, .hosts = 2};
   const std::uint64_t with_two = memory_need(load).peak;
   load.hosts = 4;
+  EXPECT_EQ(memory_need(load).peak, with_two);
+  load.server_share = 0.5;
   EXPECT_LT(memory_need(load).peak, with_two);
 }
 

@@ -54,6 +54,7 @@ struct RunHistory {
   std::uint64_t generation = 0;         // Only servers of this generation belong to the run.
   // SampleCounts::applied that an earlier coordinator has reached. It may be a second old.
   std::uint64_t reached = 0;
+  bool restores = false;  // The run has trained, and its servers are new and empty.
 };
 
 // Returns the number from which the coordinator of `term` counts its workers' incarnations. Each

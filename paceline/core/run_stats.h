@@ -13,6 +13,7 @@
 #include "paceline/base/exit_code.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/time.h"
+#include "paceline/core/saved_progress.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::core {
@@ -179,10 +180,9 @@ struct ByteCounts {
 struct CheckpointStats {
   std::uint64_t written = 0;  // Checkpoints written during training.
   std::string problem = {};   // Why the last one was not written, or empty.
-  // Checkpoint::samples of the newest one that this coordinator has read or written.
-  std::uint64_t newest = 0;
-  // Set while the coordinator waits for another machine's checkpoint beyond these samples.
-  std::optional<std::uint64_t> awaits_beyond = {};
+  SavedProgress newest = {};  // The newest ones that this coordinator has read or written.
+  // Set while the coordinator waits for another machine's checkpoint beyond this progress.
+  std::optional<SavedProgress> awaits_beyond = {};
   bool operator==(const CheckpointStats&) const = default;
 };
 

@@ -130,7 +130,10 @@ runtime::OwnCheckpoints find_own_checkpoints(const std::string& dir, const std::
     if (const std::uint64_t progress = progress_in(folder); progress > newest.progress)
       newest = {store::absolute_path(folder.path), progress};
   }
-  return {store::find_newest_checkpoint(of_this_run).samples, newest};
+  const auto folders = store::model_folders(of_this_run);
+  core::SavedProgress progress = store::find_newest_checkpoint(folders).progress;
+  progress.raise_to(store::find_newest_checkpoint(folders, core::ModelPart::Optimizer).progress);
+  return {progress, newest};
 }
 
 }  // namespace paceline::launch

@@ -5,6 +5,7 @@
 #include <cstring>
 
 #include <fcntl.h>
+#include <sys/mman.h>
 #include <sys/sendfile.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -22,6 +23,8 @@ Fd open_to_append(const fs::path& path, Append how) {
   const int mode = how == Append::ToEmptied ? O_TRUNC : how == Append::ToEnd ? 0 : O_NONBLOCK;
   return Fd(open(path.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | mode, 0644));
 }
+
+Fd open_in_memory() { return Fd(memfd_create("paceline-file", MFD_CLOEXEC)); }
 
 std::size_t write_all(int fd, std::string_view bytes) {
   std::size_t written = 0;

@@ -20,6 +20,7 @@ enum class Append : std::uint8_t {
   WithoutWaiting,  // The call fails if the path is a pipe without a reader.
 };
 Fd open_to_append(const std::filesystem::path& path, Append how = Append::ToEnd);
+Fd open_in_memory();  // A new file without a name, which needs no disk.
 
 // Returns how many bytes it has written. Only a failure makes that fewer than all.
 std::size_t write_all(int fd, std::string_view bytes);

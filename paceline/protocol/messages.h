@@ -26,13 +26,13 @@ using MessageVariant =
     std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
                  Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
                  Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
-                 Failed, Goodbye, Finish, Extend, Extension, CommitMarker, Enroll, Probe, Assign,
-                 Bucket, Mean, Commit, Abandon, Report, EpochOver, FetchReplica, ReplicaOffer,
-                 Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute, Lead, Spare,
-                 Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding, BackgroundAudit, Merged,
-                 Decisions, Rebase, Invitation, Projection, PushBucket, ScriptTiming, Costs,
-                 SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed, GroupFailed,
-                 GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated, ShardNorms>;
+                 Failed, Goodbye, Finish, Extend, Extension, FetchWeights, CommitMarker, Enroll,
+                 Probe, Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
+                 ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
+                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
+                 BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket,
+                 ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed,
+                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated, ShardNorms>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

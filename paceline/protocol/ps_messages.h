@@ -81,6 +81,14 @@ struct RunProgress {
   bool operator==(const RunProgress&) const = default;
 };
 
+// The coordinator tells a worker that caches the model the run's progress at `version`. The servers
+// send that version to the worker now, so the run can go on from the worker's copy.
+struct CommitMarker {
+  Version version = 0;
+  RunProgress progress;
+  bool operator==(const CommitMarker&) const = default;
+};
+
 // A server tells the coordinator its address and its state, again after each reconnection. It then
 // sends its last decisions, because other servers may lack them. Each process draws its own
 // `process_id`, so the coordinator notices a server that has restarted and lost its shard.
@@ -162,6 +170,7 @@ struct Join {
   bool caches_model = false;  // It wants a CommitMarker with each model.
   InFlight in_flight = {};
   Profile profile = {};
+  std::optional<CommitMarker> cached = {};  // The newest weights that the worker has of this run.
   bool operator==(const Join&) const = default;
 };
 
@@ -432,14 +441,14 @@ struct Extension {
   bool operator==(const Extension&) const = default;
 };
 
-// ---- a run whose first host is lost ----
+// ---- after a lost server ----
 
-// The coordinator tells a worker that caches the model the run's progress at `version`. The servers
-// send that version to the worker now, so its host can resume the run from there.
-struct CommitMarker {
+// A new coordinator asks a worker for the weights that Join::cached has offered, from the byte
+// `offset` on. The worker answers with one Chunk, whose number is the version.
+struct FetchWeights {
   Version version = 0;
-  RunProgress progress;
-  bool operator==(const CommitMarker&) const = default;
+  std::uint64_t offset = 0;
+  bool operator==(const FetchWeights&) const = default;
 };
 
 }  // namespace paceline::protocol

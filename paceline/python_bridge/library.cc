@@ -73,7 +73,9 @@ class Member {
         [this, worker = std::move(worker)] { runtime::run_embedded_worker(worker, exchange_); });
   }
   ~Member() {
-    news_.add(core::StopRequested{ExitCode::Ok, "the script has ended"});
+    // The main script may go on for hours, and its host may die before the model is saved.
+    news_.add(core::StopRequested{
+        .exit_code = ExitCode::Ok, .why = "the script has ended", .saves_cache = true});
     exchange_.leave();
     thread_.join();
   }

@@ -1,76 +1,163 @@
 #include "paceline/runtime/checkpoint_transfer.h"
 
+#include <algorithm>
 #include <filesystem>
 #include <fstream>
 #include <system_error>
 
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
+#include "paceline/os/self.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
 namespace {
 
-constexpr std::size_t kPieceBytes = 4U << 20U;  // A shorter piece is the last one of its file.
-constexpr char kPieceMark = '=';                // No JSON begins with it.
+constexpr std::size_t kSmallestPiece = 64U << 10U;
+constexpr std::size_t kLargestPiece = 4U << 20U;
+constexpr char kPieceMark = '=';  // No JSON begins with it.
 
-// The coordinator needs as much room again to read the checkpoint.
-Status download_checkpoint(const std::filesystem::path& folder,
-                           const std::function<Result<std::string>(const AskCheckpoint&)>& ask) {
-  std::error_code error;
-  std::filesystem::create_directory(folder, error);
-  std::uint64_t room = std::filesystem::space(folder, error).available / 2;
-  const auto no_room = fail(Code::Refused, "this machine cannot store it",
-                            "is there space, and may you write there?", folder.string());
-  if (error) return no_room;
-  for (std::size_t part = 0; part < store::kCheckpointParts.size(); ++part) {
-    const os::Fd file = os::open_to_append(folder / cat("last", store::kCheckpointParts[part]),
-                                           os::Append::ToEmptied);
-    for (std::uint64_t offset = 0;; offset += kPieceBytes) {
-      const Result<std::string> answer = ask({part, offset});
-      if (!answer) return fail(Code::Unavailable, answer.error().what);
-      if (!answer->starts_with(kPieceMark)) {
-        const auto refused = parse_answer(*answer);
-        return refused ? fail(Code::Corruption, "its answer makes no sense")
-                       : fail(refused.error());
+// A Download requests the pieces of one checkpoint. They grow while they are quick, so the messages
+// of the training share a slow link with a piece for a moment only.
+class Download {
+ public:
+  Download(const core::agent::FetchCheckpoint& fetch, const CheckpointLink& link)
+      : fetch_(fetch), link_(link) {}
+
+  // Writes at most `room` bytes. `files` follow store::kCheckpointParts.
+  Status write_to(const std::vector<os::Fd>& files, std::uint64_t room) {
+    for (AskCheckpoint piece{.newest = fetch_.part}; piece.file < files.size();) {
+      piece.bytes = piece_bytes_;
+      const Result<std::string> answer = request(piece);
+      if (!answer) return fail(answer.error());
+      const std::string_view bytes = std::string_view(*answer).substr(1);
+      if (bytes.size() > room || os::write_all(files[piece.file].get(), bytes) < bytes.size()) {
+        return fail(Code::Refused, "this machine cannot store it",
+                    "is there space in the run's folder, and may you write there?");
       }
-      const std::string_view piece = std::string_view(*answer).substr(1);
-      if (piece.size() > room || os::write_all(file.get(), piece) < piece.size()) return no_room;
-      room -= piece.size();
-      if (piece.size() < kPieceBytes) break;
+      room -= bytes.size();
+      piece.offset += bytes.size();
+      if (bytes.size() < piece.bytes) piece = {.newest = fetch_.part, .file = piece.file + 1};
     }
+    return {};
   }
-  return {};
-}
+
+ private:
+  Result<std::string> request(const AskCheckpoint& piece) {
+    constexpr Duration kQuick = std::chrono::milliseconds(500);
+    if (!fetch_.is_urgent) link_.sleep((CheckpointReceiver::kBackgroundShare - 1) * took_);
+    const Time began = link_.now();
+    Result<std::string> answer = link_.ask(piece);
+    if (!answer) return fail(Code::Unavailable, answer.error().what);
+    took_ = link_.now() - began;
+    const bool grows = fetch_.is_urgent || took_ < kQuick;
+    piece_bytes_ =
+        std::clamp(grows ? 2 * piece_bytes_ : piece_bytes_ / 2, kSmallestPiece, kLargestPiece);
+    if (answer->starts_with(kPieceMark)) return answer;
+    const auto refused = parse_answer(*answer);
+    if (refused) return fail(Code::Corruption, "its answer makes no sense");
+    const bool may_pass = refused.error().code != Code::InvalidArgument;
+    return fail(may_pass ? Code::Unavailable : Code::NotFound, refused.error().what);
+  }
+
+  const core::agent::FetchCheckpoint& fetch_;
+  const CheckpointLink& link_;
+  std::size_t piece_bytes_ = 2 * kSmallestPiece;
+  Duration took_{};  // Duration of the last request.
+};
 
 }  // namespace
 
-std::string answer_with_checkpoint(const store::RunFolder& run, const AskCheckpoint& piece) {
-  const std::filesystem::path folder = store::find_newest_checkpoint(run).folder;
-  std::ifstream file;
-  if (!folder.empty() && piece.part < store::kCheckpointParts.size()) {
-    file.open(folder / cat(store::newest_checkpoint(folder), store::kCheckpointParts[piece.part]),
-              std::ios::binary);
-  }
-  std::string answer(1 + kPieceBytes, kPieceMark);
-  if (file.is_open() && file.seekg(static_cast<std::streamoff>(piece.offset)))
-    file.read(answer.data() + 1, kPieceBytes);
+std::vector<std::filesystem::path> CheckpointPlaces::folders() const {
+  std::vector<std::filesystem::path> all = store::model_folders(run.now());
+  all.push_back(links);
+  return all;
+}
+
+// ---- sending ----
+
+void CheckpointSender::begin(HostId caller, core::ModelPart newest) {
+  constexpr std::size_t kMaxCopies = 2;
+  std::erase_if(copies_, [&](const Copy& copy) { return copy.caller == caller; });
+  if (copies_.size() == kMaxCopies) copies_.pop_front();
+  const store::NewestCheckpoint found = store::find_newest_checkpoint(places_.folders(), newest);
+  Copy& copy = copies_.emplace_back(Copy{caller});
+  if (found.folder.empty()) return;
+  for (const char* const suffix : store::kCheckpointParts)
+    copy.files.emplace_back(found.folder / cat(found.name, suffix), std::ios::binary);
+}
+
+std::string CheckpointSender::answer(HostId caller, const AskCheckpoint& piece) {
+  const auto refuse = [](Code code, const char* why) {
+    return report::json_line(refusal({code, why}));
+  };
+  if (piece.file == 0 && piece.offset == 0) begin(caller, piece.newest);
+  const auto copy = std::ranges::find(copies_, caller, &Copy::caller);
+  if (copy == copies_.end()) return refuse(Code::Unavailable, "it has begun other copies");
+  if (piece.file >= copy->files.size())
+    return refuse(Code::InvalidArgument, "it has no checkpoint");
+  std::ifstream& file = copy->files[piece.file];
+  std::string answer(1 + std::min(piece.bytes, kLargestPiece), kPieceMark);
+  file.clear();
+  file.seekg(static_cast<std::streamoff>(piece.offset));
+  file.read(answer.data() + 1, std::ssize(answer) - 1);
   if (!file.is_open() || file.bad())
-    return report::json_line(refusal({Code::Refused, "it cannot read its checkpoint"}));
+    return refuse(Code::InvalidArgument, "it cannot read its checkpoint");
   answer.resize(1 + static_cast<std::size_t>(file.gcount()));
+  if (file.eof() && piece.file + 1 == copy->files.size()) copies_.erase(copy);
   return answer;
 }
 
-Result<std::uint64_t> fetch_checkpoint(
-    const store::RunFolder& run,
-    const std::function<Result<std::string>(const AskCheckpoint&)>& ask) {
+// ---- receiving ----
+
+Result<core::SavedProgress> CheckpointReceiver::fetch(const core::agent::FetchCheckpoint& fetch,
+                                                      const core::SavedProgress& offered,
+                                                      const CheckpointLink& link) {
+  if (fetch.is_urgent) {
+    auto progress = to_disk(fetch, link);
+    return !progress && progress.error().code == Code::Refused ? to_memory(fetch, link) : progress;
+  }
+  const auto here = store::find_newest_checkpoint(places_.folders(), fetch.part).progress;
+  if (here.of(fetch.part) >= offered.of(fetch.part)) return here;
+  auto progress = to_disk(fetch, link);
+  if (progress) store::remove_old_checkpoints(places_.run.now().checkpoints(), keep_, {});
+  return progress;
+}
+
+// A coordinator needs as much room again to read the checkpoint.
+Result<core::SavedProgress> CheckpointReceiver::to_disk(const core::agent::FetchCheckpoint& fetch,
+                                                        const CheckpointLink& link) const {
+  const store::RunFolder run = places_.run.through_link();
   const std::filesystem::path folder = run.path / "incoming-checkpoint";
-  Result<std::uint64_t> samples = download_checkpoint(folder, ask).and_then([&] {
-    return store::move_checkpoint(folder, run.checkpoints());
-  });
   std::error_code error;
+  std::filesystem::create_directory(folder, error);
+  std::vector<os::Fd> files;
+  for (const char* const suffix : store::kCheckpointParts)
+    files.push_back(os::open_to_append(folder / cat("last", suffix), os::Append::ToEmptied));
+  const std::uint64_t room = std::filesystem::space(folder, error).available / 2;
+  auto progress = Download(fetch, link).write_to(files, room).and_then([&] {
+    return store::move_checkpoint(folder, "last", run.checkpoints());
+  });
   std::filesystem::remove_all(folder, error);
-  return samples;
+  return progress;
+}
+
+// A link needs no room on a disk. The next coordinator reads the checkpoint through the links.
+Result<core::SavedProgress> CheckpointReceiver::to_memory(const core::agent::FetchCheckpoint& fetch,
+                                                          const CheckpointLink& link) {
+  std::vector<os::Fd> files(store::kCheckpointParts.size());
+  std::ranges::generate(files, os::open_in_memory);
+  if (Status done = Download(fetch, link).write_to(files, os::free_memory() / 2); !done)
+    return fail(done.error());
+  const std::string name = fetch.part == core::ModelPart::Weights ? "weights" : "optimizer";
+  for (std::size_t index = 0; index < files.size(); ++index) {
+    const std::filesystem::path path = places_.links / cat(name, store::kCheckpointParts[index]);
+    std::error_code error;
+    std::filesystem::remove(path, error);
+    std::filesystem::create_symlink(os::link_to(files[index]), path, error);
+  }
+  in_memory_[fetch.part] = std::move(files);
+  return store::verify_checkpoint(places_.links, name).map(&core::Checkpoint::saved_progress);
 }
 
 }  // namespace paceline::runtime

@@ -56,7 +56,7 @@ struct LinkSpeed {
 Result<LinkSpeed> measure_link(const net::JoinToken& run);
 
 struct OwnCheckpoints {
-  std::uint64_t of_this_run = 0;  // See core::agent::Offer::checkpoint.
+  core::SavedProgress of_this_run = {};  // See core::agent::Offer::checkpoint.
   OwnCheckpoint of_earlier_runs = {};
 };
 struct Application {

@@ -1,8 +1,10 @@
 #include "paceline/runtime/host.h"
 
 #include <algorithm>
+#include <condition_variable>
 #include <map>
 #include <memory>
+#include <mutex>
 #include <set>
 #include <system_error>
 #include <thread>
@@ -11,6 +13,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cluster/agent.h"
+#include "paceline/cluster/hosts.h"
 #include "paceline/os/events.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/output.h"
@@ -61,6 +64,12 @@ std::string process_list(const std::vector<Children::Listed>& children, std::int
   return report::Json{{"epoch_nanoseconds", epoch}, {"processes", list}}.dump(1) + "\n";
 }
 
+void sleep_unless_stopped(const std::stop_token& stop, Duration time) {
+  std::mutex mutex;
+  std::unique_lock lock(mutex);
+  std::condition_variable_any().wait_for(lock, stop, time, [] { return false; });
+}
+
 // What the run's coordinators have reported last, on whichever host.
 struct Progress {
   std::shared_ptr<const core::RunStats> stats;
@@ -92,6 +101,9 @@ class Host {
   void detail(NodeId node, const std::string& text) const {
     if (options_.on_detail)
       options_.on_detail(cat(to_string(node.role), " ", node.index, " ", text));
+  }
+  CheckpointPlaces checkpoint_places() const {
+    return {{store::absolute_path(options_.folder.path), files_.folder().link}, port().sockets()};
   }
   RequestHandler::Options handler_options();
 
@@ -142,7 +154,8 @@ class Host {
   std::optional<agent::Exit> exit_;
   RequestHandler handler_;
   Fetcher fetcher_;
-  std::jthread checkpoint_fetch_;
+  CheckpointReceiver checkpoints_{checkpoint_places(), options_.config.run.checkpoints};
+  std::jthread checkpoint_fetch_;  // Owns `checkpoints_`.
 };
 
 Host::Host(const HostOptions& options, Membership membership, os::Signals& signals)
@@ -181,7 +194,7 @@ RequestHandler::Options Host::handler_options() {
           .script_sha256 = admission.script_sha256,
           .is_local = is_loopback(ip_of(port().address())),
           .history = files_.folder().through_link().history(),
-          .folder = {store::absolute_path(options_.folder.path), files_.folder().link},
+          .checkpoints = checkpoint_places(),
           .status = programs_.status_file,
           .ask_agent = ask,
           .on_notice = [this](const std::string& text) { port().inbox().post(Notice{text}); }};
@@ -334,6 +347,7 @@ void Host::follow_the_map() {
       coordinator && map.hosts != before.map->hosts) {
     children_.tell(*coordinator, view_.names());
   }
+  if (map.leader != before.map->leader) checkpoint_fetch_.request_stop();
   const bool has_new_token = map.token != before.map->token;
   if (has_new_token || map.leader != before.map->leader) (void)write_access();
   if (has_new_token && (membership_.owner || view_.leads())) (void)announce();
@@ -426,9 +440,8 @@ void Host::carry_out(const agent::Spawn& spawn) {
           .epoch = epoch(),
           .generation = spawn.generation,
           .local = spawn.local,
-          .is_main = spawn.is_main,
-          .caches_model = spawn.node.role == Role::Worker && spawn.local == 0 &&
-                          (membership_.is_open || options_.config.is_script())};
+          .has_servers = agent::holds_a_shard(*view_.map, view_.self),
+          .is_main = spawn.is_main};
   job.is_open = membership_.is_open;
   job.all_workers = job.hosts = 0;
   for (const core::Machine& machine : view_.map->machines(view_.self)) {
@@ -467,26 +480,28 @@ void Host::carry_out(const agent::Reply& reply) {
   if (const auto asked = asked_.extract(reply.id)) asked.mapped()(reply);
 }
 
-// The new thread stops a fetch of an earlier term, and waits for it.
+// The new thread stops an earlier fetch, and waits for it.
 void Host::carry_out(const agent::FetchCheckpoint& fetch) {
   const agent::Host* const host = agent_.latest_map().find(fetch.from);
   const net::Credentials credentials{.identity = port().identity(),
                                      .peer_key = host != nullptr ? host->offer.key : ""};
   auto work = [this, fetch, credentials, address = view_.address_of(fetch.from),
-               folder = files_.folder().now(),
+               offered = host != nullptr ? host->offer.checkpoint : core::SavedProgress{},
                earlier = std::move(checkpoint_fetch_)](const std::stop_token& stop) mutable {
     earlier = {};
-    auto samples = fetch_checkpoint(folder, [&](const AskCheckpoint& piece) {
+    const auto ask = [&](const AskCheckpoint& piece) {
       return net::request(address, credentials, to_text(piece), kPieceTimeout, stop);
-    });
-    if (!stop.stop_requested())
-      port().inbox().post(agent::Input(agent::CheckpointFetched{fetch.from, std::move(samples)}));
+    };
+    const CheckpointLink link{ask, [this] { return now(); },
+                              std::bind_front(sleep_unless_stopped, stop)};
+    agent::CheckpointFetched fetched{fetch, checkpoints_.fetch(fetch, offered, link)};
+    if (!stop.stop_requested()) port().inbox().post(agent::Input(std::move(fetched)));
   };
   try {
     os::without_signals([&] { checkpoint_fetch_ = std::jthread(std::move(work)); });
   } catch (const std::system_error& error) {
     port().inbox().post(agent::Input(agent::CheckpointFetched{
-        fetch.from, fail(Code::Unavailable, cat("cannot start a thread: ", error.what()))}));
+        fetch, fail(Code::Unavailable, cat("cannot start a thread: ", error.what()))}));
   }
 }
 
@@ -540,13 +555,15 @@ HostResult Host::result() {
   if (const std::string news = files_.watch(); !news.empty()) notice(news);
   const store::RunFolder folder = files_.folder();
   const bool has_led = exit_->has_led || membership_.owner.has_value();
-  if (!files_.has_model()) {
+  if (files_.has_model() || !exit_->remote_model.empty()) {
+    std::error_code error;
+    std::filesystem::remove_all(folder.cached_model(), error);
+  } else {
     const auto adopted = store::adopt_cached_model(folder.cached_model(), folder.checkpoints(),
                                                    options_.config.unit());
     if (!adopted) notice(to_string(adopted.error()));
-    if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok &&
-        exit_->remote_model.empty()) {
-      notice(cat("the last merged model is in ", adopted->string()));
+    if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok) {
+      notice(cat("this machine's newest model is in ", adopted->string()));
     }
   }
   files_.flush();

@@ -34,8 +34,8 @@ struct Job {
   std::int64_t epoch = 0;         // This host's time zero, in nanoseconds of the steady clock.
   std::uint64_t generation = 0;   // See ClusterMap::generation.
   std::uint32_t local = 0;        // Index among the workers of one host.
+  bool has_servers = true;        // Its host holds a shard.
   bool is_main = false;           // This worker's script prints and saves.
-  bool caches_model = false;      // This worker answers SaveNow with its newest model.
   std::uint32_t workers = 1;      // On this host.
   std::uint32_t all_workers = 1;  // Workers in the whole run.
   std::uint32_t hosts = 1;        // Hosts in the run.

@@ -10,7 +10,6 @@
 #include "paceline/os/machine.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/report/observer/observer.h"
-#include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
 
@@ -169,7 +168,7 @@ void RequestHandler::answer(const Question& question, const AskCheckpoint& piece
                           view_.map->find(question.caller.host)->is_trusted;
   if (!is_trusted)
     return reply(question, refusal({Code::Refused, "only a trusted machine gets a checkpoint"}));
-  question.answer(answer_with_checkpoint(options_.folder.now(), piece));
+  question.answer(checkpoints_.answer(question.caller.host, piece));
 }
 
 // ---- joining ----

@@ -9,6 +9,7 @@
 #include <utility>
 #include <vector>
 
+#include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/compute.h"
 #include "paceline/runtime/frame_log.h"
 #include "paceline/runtime/port.h"
@@ -31,7 +32,7 @@ class RequestHandler {
     std::string script_sha256;
     bool is_local = false;  // The host listens only on the loopback.
     std::filesystem::path history;
-    store::RunFolder folder = {};
+    CheckpointPlaces checkpoints = {};
     std::filesystem::path status;  // File from which this host's scripts read the status.
     // The handler's threads call these two. Any thread may call the OnReply.
     std::function<void(core::agent::Request, OnReply)> ask_agent;
@@ -68,7 +69,8 @@ class RequestHandler {
 
   const Options options_;
   std::atomic<int> waiting_ = 0;  // Questions that wait for the thread.
-  // Only the thread uses the next six.
+  // Only the thread uses the members from here on.
+  CheckpointSender checkpoints_{options_.checkpoints};
   View view_;
   report::Json status_;
   FrameLog frames_;

@@ -50,7 +50,11 @@ Json json_of(const AskFrames& frames) {
           {"awaits_batching", frames.awaits_batching}};
 }
 Json json_of(const AskCheckpoint& piece) {
-  return {{"ask", "checkpoint"}, {"part", piece.part}, {"offset", piece.offset}};
+  return {{"ask", "checkpoint"},
+          {"by_optimizer", piece.newest == core::ModelPart::Optimizer},
+          {"file", piece.file},
+          {"offset", piece.offset},
+          {"bytes", piece.bytes}};
 }
 Json json_of(const AskJoin& join) {
   const core::agent::Offer& offer = join.offer;
@@ -60,7 +64,8 @@ Json json_of(const AskJoin& join) {
           {"signature", join.signature},
           {"checkpoint_folder", join.checkpoint.folder},
           {"checkpoint_progress", join.checkpoint.progress},
-          {"checkpoint", offer.checkpoint},
+          {"saved_weights", offer.checkpoint.weights},
+          {"saved_optimizer", offer.checkpoint.optimizer},
           {"name", offer.name},
           {"key", offer.key},
           {"address", offer.address},
@@ -86,7 +91,8 @@ Result<Request> parse_join(const Json& json) {
                          .memory_bytes = whole_number<std::uint64_t>(json, "memory_bytes"),
                          .bytes_per_second = whole_number<std::uint64_t>(json, "bytes_per_second"),
                          .is_secondary = field(json, "is_secondary") == true,
-                         .checkpoint = whole_number<std::uint64_t>(json, "checkpoint")},
+                         .checkpoint = {whole_number<std::uint64_t>(json, "saved_weights"),
+                                        whole_number<std::uint64_t>(json, "saved_optimizer")}},
                .signature = short_text(json, "signature", kMaxSentence),
                .checkpoint = {short_text(json, "checkpoint_folder", kMaxSentence),
                               whole_number<std::uint64_t>(json, "checkpoint_progress")}};
@@ -131,8 +137,11 @@ Result<Request> parse_request(std::string_view text) {
     return AskFrames{field(json, "known"), field(json, "with_stats") == true,
                      field(json, "awaits_batching") == true};
   if (ask == "checkpoint") {
-    return AskCheckpoint{whole_number<std::size_t>(json, "part"),
-                         whole_number<std::uint64_t>(json, "offset")};
+    using enum core::ModelPart;
+    return AskCheckpoint{field(json, "by_optimizer") == true ? Optimizer : Weights,
+                         whole_number<std::size_t>(json, "file"),
+                         whole_number<std::uint64_t>(json, "offset"),
+                         whole_number<std::size_t>(json, "bytes")};
   }
   if (ask == "join") return parse_join(json);
   if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};

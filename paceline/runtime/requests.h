@@ -31,8 +31,10 @@ struct AskFrames {
 };
 // A trusted host asks for a piece of the newest checkpoint (checkpoint_transfer.h).
 struct AskCheckpoint {
-  std::size_t part = 0;  // Index into store::kCheckpointParts.
+  core::ModelPart newest = core::ModelPart::Weights;
+  std::size_t file = 0;  // Index into store::kCheckpointParts.
   std::uint64_t offset = 0;
+  std::size_t bytes = 0;
 };
 // The newest checkpoint that a machine has from earlier runs of a resumed training.
 struct OwnCheckpoint {

@@ -9,6 +9,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/cluster/coordinator_keeper.h"
 #include "paceline/core/agreement.h"
 #include "paceline/core/leased.h"
 #include "paceline/lockstep/coordinator/coordinator.h"
@@ -20,12 +21,12 @@
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/parameter_server/push/model_trainer.h"
 #include "paceline/parameter_server/server/server.h"
-#include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/evaluator.h"
 #include "paceline/parameter_server/worker/worker.h"
 #include "paceline/protocol/codec.h"
 #include "paceline/report/observer/observer.h"
 #include "paceline/report/summary.h"
+#include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
@@ -53,11 +54,6 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   const store::RunSpec& config = process.config();
   const core::agent::CoordinatorStart& start = process.job().start;
   const store::RunFolder folder = process.folder();
-  if (start.term > 0) {  // A worker of this host may have had a newer model.
-    const auto adopted =
-        store::adopt_cached_model(folder.cached_model(), folder.checkpoints(), config.unit());
-    if (!adopted) process.log(core::Level::Warning, to_string(adopted.error()));
-  }
   const bool resumes = !config.run.resume.empty() && !start.has_trained;
   // Without shards, a later coordinator needs the checkpoint in case all workers are lost too.
   const bool rolls_back = !resumes && (start.rolls_back || config.is_lockstep());
@@ -65,16 +61,11 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   const auto on_damage = [&](const Error& damage) {
     process.log(core::Level::Warning, cat(to_string(damage), "; trying the one before"));
   };
+  std::vector folders{folder.checkpoints(), folder.cached_model()};
   // This machine may have led before a reboot, or share its disk with a former leader.
-  if (rolls_back && start.term > 0 && config.cluster.trust == store::Trust::All) {
-    const store::NewestCheckpoint newest = store::find_newest_checkpoint(folder);
-    const std::uint64_t own = store::newest_progress(folder.checkpoints()).value_or(0);
-    if (newest.samples > own) {
-      auto other = store::read_newest_checkpoint(newest.folder, on_damage);
-      if (other && (*other)->samples > own) return other;
-    }
-  }
-  auto found = store::read_newest_checkpoint(folder.checkpoints(), on_damage);
+  if (rolls_back && start.term > 0 && config.cluster.trust == store::Trust::All)
+    folders = CheckpointPlaces{folder, process.job().sockets}.folders();
+  auto found = store::read_newest_checkpoint(folders, on_damage);
   if (!found && found.error().code == Code::Refused) return found;
   if (!found && rolls_back) return nullptr;  // The run has no checkpoint yet, and begins anew.
   if (!found || rolls_back) return found;
@@ -241,14 +232,8 @@ Result<int> coordinate(RunProcess& process) {
   auto options = store::coordinator_options(config);
   if (start.has_trained) options.quorum = {};
   options.machines = start.machines;
-  options.history = {.resume = std::move(*checkpoint),
-                     .term = start.term,
-                     .before = process.job().before,
-                     .generation = process.job().generation,
-                     .reached = start.reached};
-  if (auto& before = options.history.before) {
-    before->failures.insert(before->failures.end(), start.losses.begin(), start.losses.end());
-  }
+  options.history = core::agent::history_of(start, process.job().generation, std::move(*checkpoint),
+                                            process.job().before);
   if (config.is_lockstep()) {
     core::lockstep::Options own{.workers = options.workers,
                                 .machines = options.machines,
@@ -278,32 +263,18 @@ Result<int> coordinate(RunProcess& process) {
   return drive_coordinator<core::ps::Coordinator>(process, std::move(options), std::move(*policy));
 }
 
-// Wraps a worker. It caches the model, and shows messages and leases to a script's side.
+// Wraps a worker, and shows messages and leases to a script's side.
 struct Watched {
   core::ps::Worker& worker;
-  RunProcess& process;
-  const EmbeddedWorker* embedded;               // Null for a C++ worker.
-  std::optional<core::ps::CachedModel> cached;  // See Job::caches_model.
+  const EmbeddedWorker* embedded;  // Null for a C++ worker.
   protocol::Lease known = {};
 
   core::Outputs step(Time now, const core::Input& input) {
     core::Outputs outputs = worker.step(now, input);
-    const auto* received = std::get_if<core::Received>(&input);
-    if (received != nullptr && cached) cached->note(*received);
-    if (embedded != nullptr) {
-      if (received != nullptr) embedded->on_message(received->message);
-      if (auto samples = worker.samples(); samples != known) embedded->on_samples(known = samples);
-    }
-    const auto* stop = std::get_if<core::StopRequested>(&input);
-    const bool is_asked =
-        std::holds_alternative<core::SaveNow>(input) || (stop && stop->saves_cache);
-    if (!cached || !is_asked) return outputs;
-    if (auto checkpoint = cached->checkpoint()) {  // The driver writes it before the process ends.
-      outputs.insert(outputs.begin(),
-                     core::Save{core::Save::When::Running, std::move(*checkpoint)});
-    } else {
-      process.send(core::agent::CacheSaved{});
-    }
+    if (embedded == nullptr) return outputs;
+    if (const auto* received = std::get_if<core::Received>(&input))
+      embedded->on_message(received->message);
+    if (auto samples = worker.samples(); samples != known) embedded->on_samples(known = samples);
     return outputs;
   }
 };
@@ -336,7 +307,10 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
     if (embedded != nullptr) embedded->on_end({ExitCode::Refused, to_string(fits.error())});
     return fail(fits.error());
   }
-  const bool caches_model = process.job().caches_model;
+  // Under bsp, a fixed set of C++ workers repeats the steps since a checkpoint bit for bit. That
+  // restores the optimizer's state too, so it is better than their weights.
+  const bool repeats_exactly = !process.job().is_open && !process.config().is_script() &&
+                               process.config().sync.policy == "bsp";
   core::ps::OptimizerStart start = trainer.optimizer_start();
   const std::size_t state_vectors =
       floats(start.vectors).size() / std::max<std::uint64_t>(info.parameter_count(), 1);
@@ -351,15 +325,11 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
        .trainer = info,
        .state_vectors = state_vectors,
        .state_scalars = start.scalars,
-       .caches_model = caches_model,
+       .caches_model = !repeats_exactly,
        .codes = &core::ps::coded::library(),
        .step_floor = store::step_floor(process.config(), {process.job().local})},
       process.pool());
-  Watched watched{worker, process, embedded, std::nullopt};
-  if (caches_model) {
-    watched.cached.emplace(info.tensors, info.dataset_size, info.inputs,
-                           core::facts_of(info.profile, info.untrained));
-  }
+  Watched watched{worker, embedded};
   const core::Stop stop = process.run(watched);
   if (embedded != nullptr) embedded->on_end(stop);
   return process.end(stop);

@@ -155,14 +155,18 @@ void RunProcess::log(core::Level level, const std::string& text) {
 }
 
 std::function<Status(const core::Save&)> RunProcess::model_cache() {
-  if (!job_.caches_model) return nullptr;
+  if (job_.local != 0) return nullptr;  // One copy for each host is enough.
   return [this](const core::Save& save) -> Status {
     std::error_code error;
     std::filesystem::create_directory(folder().cached_model(), error);
     const auto path = store::write_checkpoint(folder().cached_model(), save, config_.unit());
-    if (!path) log(core::Level::Warning, to_string(path.error()));
-    send(core::agent::CacheSaved{});
-    return path ? Status{} : fail(path.error());
+    if (!path) {
+      log(core::Level::Warning, to_string(path.error()));
+      return fail(path.error());
+    }
+    store::remove_old_checkpoints(folder().cached_model(), 1, {});
+    send(core::agent::CacheSaved{save.checkpoint.saved_progress()});
+    return {};
   };
 }
 
@@ -175,6 +179,8 @@ Status RunProcess::check_memory(core::HostLoad load) {
   load.workers = job_.workers;
   load.hosts = std::max({job_.hosts, config_.cluster.min_machines, 1U});
   load.all_workers = std::max({job_.all_workers, load.workers, config_.cluster.min_machines});
+  const std::uint32_t holders = std::min(config_.cluster.server_hosts, load.hosts);
+  load.server_share = job_.has_servers ? 1.0 / holders : 0;
   const auto [free, total] = os::memory();
   const Result<std::string> warning = core::judge_memory(load, {free, total});
   if (!warning) return fail(warning.error());
@@ -319,10 +325,6 @@ void RunProcess::obey(const Command& command) {
   if (const auto* main = std::get_if<core::MainChanged>(&order)) {
     script_role = main->is_main ? ScriptRole::Promoted : ScriptRole::Other;
     if (embedded_ != nullptr && !main->is_main) os::use_as_output(log_.get());
-  }
-  if (std::holds_alternative<core::SaveNow>(order) && self_.role == Role::Worker &&
-      !job_.caches_model) {
-    return send(core::agent::CacheSaved{});
   }
   std::visit([this](const auto& input) { driver_->post(input); }, order);
 }

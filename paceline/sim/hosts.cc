@@ -4,6 +4,7 @@
 #include <iterator>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/coordinator_keeper.h"
 
 namespace paceline::sim {
 namespace {
@@ -17,22 +18,26 @@ constexpr Duration kFetch = std::chrono::seconds(2);  // Time to copy a checkpoi
 
 }  // namespace
 
+void Disk::add(std::shared_ptr<const core::Checkpoint> model) {
+  auto& kept = model->optimizer_lag == 0 ? checkpoint : cached;
+  if (!kept || kept->samples <= model->samples) kept = std::move(model);
+}
+
+std::shared_ptr<const core::Checkpoint> Disk::newest(core::ModelPart part) const {
+  const std::uint64_t whole = checkpoint ? checkpoint->saved_progress().of(part) : 0;
+  return cached && cached->saved_progress().of(part) > whole ? cached : checkpoint;
+}
+
 std::shared_ptr<const core::Checkpoint> Disk::best() const {
   if (!cached || (checkpoint && checkpoint->samples >= cached->samples)) return checkpoint;
   core::Checkpoint adopted = *cached;
-  if (checkpoint && !adopted.optimizer) core::take_optimizers(adopted, *checkpoint);
+  if (checkpoint && adopted.optimizer_lag > 0) core::take_optimizers(adopted, *checkpoint);
   return std::make_shared<const core::Checkpoint>(std::move(adopted));
 }
 
 core::RunHistory Disk::history(const agent::Spawn& spawn, bool resumes) const {
-  core::RunHistory history{.resume = resumes ? best() : nullptr,
-                           .term = spawn.coordinator.term,
-                           .generation = spawn.generation,
-                           .reached = spawn.coordinator.reached};
-  if (!stats) return history;
-  history.before = *stats;
-  std::ranges::copy(spawn.coordinator.losses, std::back_inserter(history.before->failures));
-  return history;
+  return agent::history_of(spawn.coordinator, spawn.generation, resumes ? best() : nullptr,
+                           stats ? std::optional(*stats) : std::nullopt);
 }
 
 Hosts::Hosts(World& world, const Scenario& scenario, agent::Options options, Topology& topology,
@@ -81,7 +86,7 @@ agent::Offer Hosts::offer_of(Site site) const {
           .address = topology_.is_reachable(site) ? machine : "",
           .workers = plan.workers,
           .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale),
-          .checkpoint = checkpoint ? checkpoint->samples : 0};
+          .checkpoint = checkpoint ? checkpoint->saved_progress() : core::SavedProgress{}};
 }
 
 Site Hosts::first_site_of(Site site) const {
@@ -319,12 +324,7 @@ void Hosts::carry_out(Site site, const agent::Kill& kill) {
 
 void Hosts::carry_out(Site site, agent::Tell& tell) {
   const auto child = sites_[site].children.find(tell.child);
-  if (child == sites_[site].children.end()) {
-    // A worker on a timetable caches no model.
-    if (children_.has_timetable() && std::holds_alternative<core::SaveNow>(tell.command))
-      post(site, world_.now(), agent::ChildSaid{tell.child, agent::CacheSaved{}});
-    return;
-  }
+  if (child == sites_[site].children.end()) return;
   std::visit([&](auto& command) { children_.deliver(child->second, std::move(command)); },
              tell.command);
 }
@@ -339,17 +339,16 @@ void Hosts::carry_out(Site, const agent::Reply& reply) {
 
 void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
   const std::optional<Site> from = topology_.site_of_host(site, fetch.from);
+  const HostId leader = map(site).leader;
   world_.plan(world_.now() + kFetch, [=, this] {
     if (!runs(site)) return;
     const bool answers = from && runs(*from) && world_.now() >= sites_[*from].frozen_until &&
                          topology_.is_open(site, *from) && topology_.is_open(*from, site);
-    const auto checkpoint = answers ? sites_[*from].disk.best() : nullptr;
-    agent::CheckpointFetched fetched{fetch.from, fail(Code::Unavailable, "it does not answer")};
-    if (checkpoint) {
-      Disk& disk = sites_[site].disk;
-      if (!disk.best() || disk.best()->samples < checkpoint->samples)
-        disk = {sites_[*from].disk.checkpoint, sites_[*from].disk.cached, disk.stats};
-      fetched.samples = checkpoint->samples;
+    if (map(site).leader != leader) return;  // The live driver ends such a fetch.
+    agent::CheckpointFetched fetched{fetch, fail(Code::Unavailable, "it does not answer")};
+    if (const auto found = answers ? sites_[*from].disk.newest(fetch.part) : nullptr) {
+      sites_[site].disk.add(found);
+      fetched.progress = found->saved_progress();
     }
     post(site, world_.now(), std::move(fetched));
   });

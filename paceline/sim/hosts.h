@@ -18,10 +18,12 @@ namespace paceline::sim {
 // A host keeps this for its next coordinator.
 struct Disk {
   std::shared_ptr<const core::Checkpoint> checkpoint;  // The newest whole one.
-  std::shared_ptr<const core::Checkpoint> cached;  // A worker's copy, written after `checkpoint`.
-  std::shared_ptr<const core::RunStats> stats;     // From the last coordinator on this host.
+  std::shared_ptr<const core::Checkpoint> cached;      // A worker's copy.
+  std::shared_ptr<const core::RunStats> stats;         // From the last coordinator on this host.
 
-  // Returns the model that has trained most, as store::adopt_cached_model() does.
+  void add(std::shared_ptr<const core::Checkpoint> model);  // An older one does not count.
+  std::shared_ptr<const core::Checkpoint> newest(core::ModelPart part) const;
+  // Returns the model that has trained most, as store::read_newest_checkpoint() does.
   std::shared_ptr<const core::Checkpoint> best() const;
   // Returns what a coordinator inherits here. Only one that `resumes` reads a checkpoint.
   core::RunHistory history(const core::agent::Spawn& spawn, bool resumes) const;

@@ -41,7 +41,7 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Checkpoint, version, samples, samples_skipped,
                                                 settled, seed, dataset_size, inputs, start, tensors,
                                                 optimizer_configs, scalars, policy, policy_state,
-                                                facts, edits)
+                                                facts, edits, optimizer_lag)
 }  // namespace paceline::core
 
 namespace paceline::store {
@@ -299,13 +299,18 @@ bool is_sound(const core::Checkpoint& checkpoint) {
   }
   return checkpoint.samples <= settled && checkpoint.samples_skipped <= settled &&
          checkpoint.samples + checkpoint.samples_skipped == settled &&
-         checkpoint.dataset_size > 0 && checkpoint.policy_state.behind >= 0;
+         checkpoint.optimizer_lag <= checkpoint.samples && checkpoint.dataset_size > 0 &&
+         checkpoint.policy_state.behind >= 0;
 }
 
 // A Manifest holds the file NAME.json.
 struct Manifest {
   core::Checkpoint checkpoint;  // Without the tensors' values.
-  json files;
+  struct File {
+    std::uint64_t bytes = 0;
+    std::string sha256;
+  };
+  std::map<std::string_view, File> files = {};  // By suffix.
 };
 Result<Manifest> read_manifest(const fs::path& path) {
   const auto text = read_file(path);
@@ -318,20 +323,23 @@ Result<Manifest> read_manifest(const fs::path& path) {
     const std::string sum = all.at("sha256");
     all.erase("sha256");
     if (sha256_hex(all.dump()) != sum) return damaged;
-    Manifest manifest{all.at("run"), all.at("files")};
+    Manifest manifest{all.at("run")};
+    for (const std::string_view part : {kModel, kState}) {
+      const json& file = all.at("files").at(part);
+      manifest.files[part] = {file.at("bytes"), file.at("sha256")};
+    }
     return is_sound(manifest.checkpoint) ? Result<Manifest>(std::move(manifest)) : damaged;
   } catch (const json::exception&) {
     return damaged;
   }
 }
 
-Result<SavedModel> read_checked(const fs::path& path, const json& description) {
+Result<SavedModel> read_checked(const fs::path& path, const Manifest::File& written) {
   auto file = os::map_file(path.string());
   if (!file) return fail(file.error());
   Sha256 hash;
   read_in_slices(*file, [&](std::span<const std::byte> bytes) { hash.update(bytes); });
-  if (size_of(*file) != description.value("bytes", std::uint64_t{0}) ||
-      hash.hex() != description.value("sha256", std::string())) {
+  if (size_of(*file) != written.bytes || hash.hex() != written.sha256) {
     return fail(Code::Corruption, "this file is not what it was when it was written", {},
                 path.string());
   }
@@ -350,7 +358,7 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
   core::Checkpoint& checkpoint = manifest->checkpoint;
   const std::string name = fs::path(manifest_path).replace_extension().string();
   const auto open = [&](std::string_view which) {
-    return read_checked(cat(name, which), manifest->files.value(which, json::object()));
+    return read_checked(cat(name, which), manifest->files.at(which));
   };
   const auto model = open(kModel);
   if (!model) return fail(model.error());
@@ -448,9 +456,15 @@ Result<std::set<std::string>> list_models(const fs::path& folder) {
 struct Listed {
   std::string name;
   std::optional<Version> version;  // Empty if the checkpoint is damaged or unfinished.
-  std::uint64_t samples = 0;
+  core::SavedProgress progress;
   bool is_finished = true;
   Error problem;
+  fs::path folder;
+
+  auto rank() const { return std::tuple(!version, progress.weights, progress.optimizer, version); }
+  Result<core::Checkpoint> read() const {
+    return version ? read_checkpoint(folder / cat(name, kRun)) : fail(problem);
+  }
 };
 // Lists the damaged checkpoints first, and then the others by falling progress. Versions do not
 // order them, because a folder may hold checkpoints of a dropped run.
@@ -459,10 +473,10 @@ Result<std::vector<Listed>> list_checkpoints(const fs::path& folder) {
   if (!names) return fail(names.error());
   std::vector<Listed> all;
   for (const std::string& name : *names) {
-    Listed listed{.name = name};
+    Listed listed{.name = name, .folder = folder};
     if (const auto manifest = read_manifest(folder / cat(name, kRun))) {
       listed.version = manifest->checkpoint.version;
-      listed.samples = manifest->checkpoint.samples;
+      listed.progress = manifest->checkpoint.saved_progress();
     } else if (!is_own_name(name)) {
       continue;
     } else if (manifest.error().code == Code::NotFound) {
@@ -477,9 +491,32 @@ Result<std::vector<Listed>> list_checkpoints(const fs::path& folder) {
     all.push_back(std::move(listed));
   }
   std::ranges::sort(all, std::greater(), [](const Listed& each) {
-    return std::tuple(!each.version, each.samples, each.version, std::string_view(each.name));
+    return std::pair(each.rank(), std::string_view(each.name));
   });
   return all;
+}
+
+// Leaves out what is unreadable or unfinished, because another process may be writing there.
+std::vector<Listed> list_whole_checkpoints(std::span<const fs::path> folders) {
+  std::vector<Listed> all;
+  for (const fs::path& folder : folders) {
+    for (const Listed& each : list_checkpoints(folder).value_or(std::vector<Listed>{})) {
+      if (each.version) all.push_back(each);
+    }
+  }
+  return all;
+}
+
+void take_newest_optimizers(core::Checkpoint& model, std::vector<Listed> others,
+                            const std::function<void(const Error&)>& on_damage) {
+  std::ranges::stable_sort(others, std::greater(),
+                           [](const Listed& each) { return each.progress.optimizer; });
+  for (const Listed& each : others) {
+    if (each.progress.optimizer <= model.saved_progress().optimizer) return;
+    const auto spill = [&](std::size_t size) { return os::make_spilling_draft(each.folder, size); };
+    const auto other = each.read();
+    other ? core::take_optimizers(model, *other, spill) : on_damage(other.error());
+  }
 }
 
 }  // namespace
@@ -518,18 +555,22 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
 }
 
 Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
-    const fs::path& folder, const std::function<void(const Error&)>& on_damage) {
+    std::span<const fs::path> folders, const std::function<void(const Error&)>& on_damage) {
   Error problem{Code::NotFound, "the run has no checkpoint", "it ended before the first one",
-                folder.string()};
-  const auto all = list_checkpoints(folder);
+                folders.front().string()};
+  auto all = list_checkpoints(folders.front());
   if (!all) return fail(all.error());
-  for (const Listed& each : *all) {
-    auto checkpoint =
-        each.version ? read_checkpoint(folder / cat(each.name, kRun)) : fail(each.problem);
-    if (checkpoint) return std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
-    problem = checkpoint.error();
+  for (Listed& other : list_whole_checkpoints(folders.subspan(1))) all->push_back(std::move(other));
+  std::ranges::stable_sort(*all, std::greater(), &Listed::rank);
+  for (auto each = all->begin(); each != all->end(); ++each) {
+    auto checkpoint = each->read();
+    if (checkpoint) {
+      take_newest_optimizers(*checkpoint, {each + 1, all->end()}, on_damage);
+      return std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
+    }
+    if (each->folder == folders.front()) problem = checkpoint.error();
     if (problem.code == Code::Refused) break;
-    on_damage(problem);
+    on_damage(checkpoint.error());
   }
   return fail(std::move(problem));
 }
@@ -546,34 +587,48 @@ Result<std::uint64_t> newest_progress(const fs::path& folder) {
   if (!all) return fail(all.error());
   Error problem{Code::NotFound, "the run has no checkpoint"};
   for (const Listed& each : *all) {
-    if (each.version) return each.samples;
+    if (each.version) return each.progress.weights;
     if (each.is_finished) problem = each.problem;
   }
   return fail(std::move(problem));
 }
 
-NewestCheckpoint find_newest_checkpoint(std::span<const RunFolder> folders) {
+std::vector<fs::path> model_folders(std::span<const RunFolder> runs) {
+  std::vector<fs::path> folders;
+  for (const RunFolder& run : runs)
+    folders.insert(folders.end(), {run.checkpoints(), run.cached_model()});
+  return folders;
+}
+
+std::vector<fs::path> model_folders(const RunFolder& run) {
+  return model_folders(folders_of_run(run).value_or(std::vector{run}));
+}
+
+NewestCheckpoint find_newest_checkpoint(std::span<const fs::path> folders, core::ModelPart part) {
   NewestCheckpoint newest;
-  for (const RunFolder& run : folders) {
-    for (const fs::path& folder : {run.checkpoints(), run.cached_model()}) {
-      const std::uint64_t samples = newest_progress(folder).value_or(0);
-      if (samples > newest.samples) newest = {folder, samples};
-    }
+  for (const Listed& each : list_whole_checkpoints(folders)) {
+    if (each.progress.of(part) > newest.progress.of(part))
+      newest = {each.folder, each.name, each.progress};
   }
   return newest;
 }
 
-NewestCheckpoint find_newest_checkpoint(const RunFolder& run) {
-  return find_newest_checkpoint(folders_of_run(run).value_or(std::vector{run}));
+Result<core::Checkpoint> verify_checkpoint(const fs::path& folder, const std::string& name) {
+  auto manifest = read_manifest(folder / cat(name, kRun));
+  if (!manifest) return fail(manifest.error());
+  for (const std::string_view part : {kModel, kState}) {
+    const auto file = read_checked(folder / cat(name, part), manifest->files.at(part));
+    if (!file) return fail(file.error());
+  }
+  return std::move(manifest->checkpoint);
 }
 
-Result<std::uint64_t> move_checkpoint(const fs::path& from, const fs::path& to) {
-  const std::string name = newest_checkpoint(from);
-  if (name.empty()) return fail(Code::Corruption, "this checkpoint is damaged");
-  const auto checkpoint = read_checkpoint(from / cat(name, kRun));
+Result<core::SavedProgress> move_checkpoint(const fs::path& folder, const std::string& name,
+                                            const fs::path& to) {
+  const auto checkpoint = verify_checkpoint(folder, name);
   if (!checkpoint) return fail(checkpoint.error());
   for (const std::string_view part : kCheckpointParts) {
-    const fs::path file = from / cat(name, part);
+    const fs::path file = folder / cat(name, part);
     std::error_code error;
     os::sync_to_disk(file);
     fs::rename(file, to / cat(name_of_update(checkpoint->version), part), error);
@@ -583,7 +638,7 @@ Result<std::uint64_t> move_checkpoint(const fs::path& from, const fs::path& to) 
     }
   }
   os::sync_to_disk(to);
-  return checkpoint->samples;
+  return checkpoint->saved_progress();
 }
 
 Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
@@ -615,24 +670,14 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
 
 Result<fs::path> adopt_cached_model(const fs::path& cached, const fs::path& to,
                                     std::string_view unit) {
-  const auto ignore = [](const Error&) {};
-  const auto model = read_newest_checkpoint(cached, ignore);
+  if (is_missing(cached)) return fs::path();
+  const auto model = read_newest_checkpoint(std::vector{to, cached}, [](const Error&) {});
   if (!model && model.error().code == Code::NotFound) return fs::path();
   if (!model) return fail(model.error());
-  core::Save save{core::Save::When::Running, **model};
+  const bool is_newer = fs::path((*model)->file).parent_path() == cached;
+  Result<fs::path> written = fs::path();
+  if (is_newer) written = write_checkpoint(to, {core::Save::When::Running, **model}, unit);
   std::error_code error;
-  if (const auto last = read_newest_checkpoint(to, ignore)) {
-    if ((*last)->samples >= save.checkpoint.samples) {
-      fs::remove_all(cached, error);
-      return fs::path();
-    }
-    const auto spill = [&](std::size_t size) { return os::make_spilling_draft(to.string(), size); };
-    if (!save.checkpoint.optimizer) core::take_optimizers(save.checkpoint, **last, spill);
-    save.checkpoint.edits = (*last)->edits;  // A worker does not know them.
-  } else if (last.error().code == Code::Refused) {
-    return fail(last.error());
-  }
-  auto written = write_checkpoint(to, save, unit);
   if (written) fs::remove_all(cached, error);
   return written;
 }

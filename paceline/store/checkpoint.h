@@ -45,10 +45,17 @@ Result<std::filesystem::path> write_checkpoint(const std::filesystem::path& fold
                                                const core::Save& save, std::string_view unit,
                                                std::map<std::string, std::string> metadata = {});
 
-// Reads the newest whole checkpoint in the folder, and calls `on_damage` for each damaged one that
-// it skips. Returns Code::NotFound if there is none, and Code::Corruption if none is whole.
+// Reads the newest whole checkpoint in these folders, and calls `on_damage` for each damaged one
+// that it skips. If another checkpoint has a newer optimizer state, the result gets that state.
+// Returns Code::NotFound if there is none, and Code::Corruption if none is whole. Only the first
+// folder must be readable.
 Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
-    const std::filesystem::path& folder, const std::function<void(const Error&)>& on_damage);
+    std::span<const std::filesystem::path> folders,
+    const std::function<void(const Error&)>& on_damage);
+inline auto read_newest_checkpoint(const std::filesystem::path& folder,
+                                   const std::function<void(const Error&)>& on_damage) {
+  return read_newest_checkpoint(std::span(&folder, 1), on_damage);
+}
 
 // Returns the name of the newest checkpoint with a valid manifest, or nothing.
 std::string newest_checkpoint(const std::filesystem::path& folder);
@@ -56,23 +63,31 @@ std::string newest_checkpoint(const std::filesystem::path& folder);
 // finished, and Code::Corruption if all manifests are damaged.
 Result<std::uint64_t> newest_progress(const std::filesystem::path& folder);
 
+// Returns the folders in which these runs keep checkpoints and cached models.
+std::vector<std::filesystem::path> model_folders(std::span<const RunFolder> runs);
 // A machine has a folder for each time that it has joined a run, and may share its disk with
-// others.
+// others. This looks at all of them. run.checkpoints() comes first.
+std::vector<std::filesystem::path> model_folders(const RunFolder& run);
+
 struct NewestCheckpoint {
   std::filesystem::path folder = {};  // Empty if there is no checkpoint.
-  std::uint64_t samples = 0;
+  std::string name = {};
+  core::SavedProgress progress = {};
 };
-// Looks at the checkpoints and the cached models of these folders. The first one wins a tie.
-NewestCheckpoint find_newest_checkpoint(std::span<const RunFolder> folders);
-// Looks at all folders of this run on the disk.
-NewestCheckpoint find_newest_checkpoint(const RunFolder& run);
+// Finds the checkpoint with the newest `part`, from the manifests. The first folder wins a tie.
+NewestCheckpoint find_newest_checkpoint(std::span<const std::filesystem::path> folders,
+                                        core::ModelPart part = core::ModelPart::Weights);
 
 // Puts the newest checkpoints of another run into a folder, without a copy where that is possible.
 Status adopt_checkpoints(const std::filesystem::path& from, const std::filesystem::path& to);
 
-// Moves the newest whole checkpoint of `from` into `to`, and returns its samples.
-Result<std::uint64_t> move_checkpoint(const std::filesystem::path& from,
-                                      const std::filesystem::path& to);
+// Checks the files of one checkpoint against its manifest. Returns it without the tensors' values.
+Result<core::Checkpoint> verify_checkpoint(const std::filesystem::path& folder,
+                                           const std::string& name);
+// Moves that checkpoint into the folder `to`, if it is whole.
+Result<core::SavedProgress> move_checkpoint(const std::filesystem::path& folder,
+                                            const std::string& name,
+                                            const std::filesystem::path& to);
 
 // Adopts the model that a worker has cached (parameter_server/worker/cached_model.h),
 // if it is newer than all checkpoints in `to`. If it has no optimizers' state, that comes from the

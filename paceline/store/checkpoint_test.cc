@@ -292,7 +292,7 @@ TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   save.checkpoint.shards = {{5, payload_of({6, 7, 8, 9, 10})}};
   save.checkpoint.optimizer_configs = {};
   save.checkpoint.optimizer = nullptr;
-  save.checkpoint.samples = 7;
+  save.checkpoint.samples = save.checkpoint.optimizer_lag = 7;
   save.checkpoint.settled = {{0, 9}};
   ASSERT_TRUE(write_checkpoint(cached, save, "samples"));
   ASSERT_TRUE(adopt_cached_model(cached, folder_, "batches"));
@@ -307,6 +307,7 @@ TEST_F(CheckpointTest, ACachedModelTakesWhatTheOptimizersHadFromTheNewestOne) {
   std::filesystem::create_directory(cached);
   save.checkpoint.version = save.checkpoint.samples = 8;
   save.checkpoint.settled = {{0, 10}};
+  save.checkpoint.optimizer_lag = 0;
   save.checkpoint.optimizer = payload_of({42});
   ASSERT_TRUE(write_checkpoint(cached, save, "samples"));
   ASSERT_TRUE(adopt_cached_model(cached, folder_, "batches"));

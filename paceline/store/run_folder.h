@@ -38,7 +38,7 @@ struct RunFolder {
   std::filesystem::path tensorboard() const { return path / "tensorboard"; }
   std::filesystem::path report() const { return path / "report.html"; }
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
-  // A host's first worker writes the newest merged model here when the leader or a server is lost.
+  // A host's first worker writes its model here if it ends before the run, or loses the leader.
   std::filesystem::path cached_model() const { return path / "cached-model"; }
   // Holds the net::JoinToken while the run lasts.
   std::filesystem::path join_token() const { return path / "join-token"; }

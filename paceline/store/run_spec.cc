@@ -675,6 +675,7 @@ core::agent::Options agent_options(const RunSpec& config) {
   options.start_timeout = from_seconds(cluster.start_timeout);
   options.join_timeout = from_seconds(cluster.join_timeout);
   options.rejoin_timeout = from_seconds(cluster.rejoin_timeout);
+  options.checkpoint_every = from_seconds(config.run.checkpoint_every);
   options.save_timeout = from_seconds(config.run.save_timeout);
   return options;
 }

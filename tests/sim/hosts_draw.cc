@@ -180,6 +180,7 @@ TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration l
   run.servers = static_cast<std::uint32_t>(1 + rng.below(3));
   run.samples = steps * run.workers * run.batch_size;
   run.checkpoints.every_samples = rng.chance(1, 2) ? 1 + rng.below(run.samples / 3) : 0;
+  if (seed % 3 == 0) run.checkpoints.every = seconds(10);
   run.evaluation = {.enabled = rng.chance(1, 4)};
   for (std::uint32_t w = 0; w < run.workers; ++w) {
     const auto slowdown = static_cast<std::int64_t>(rng.chance(1, 4) ? 2 : 1);
@@ -211,6 +212,41 @@ TestScenario draw_hosts(std::uint64_t seed) { return draw_run_on(add_hosts, seed
 TestScenario draw_reboots(std::uint64_t seed) {
   TestScenario scenario = draw_run_on(add_reboots, seed, seconds(40));
   scenario.run.checkpoints.every = seconds(3 + seed % 8);
+  return scenario;
+}
+
+TestScenario draw_freezes(std::uint64_t seed) {
+  Rng rng = Rng(seed).stream("freezes");
+  const auto up_to = [&](Duration most) { return Duration{rng.between(0, most.count())}; };
+  const std::uint64_t s = 1 + rng.below(2);
+  const auto hosts = static_cast<Site>(2 * s + 1 + rng.below(3));  // A majority remains.
+  TestScenario scenario{{.seed = seed, .parameter_count = 12}};
+  for (Site site = 0; site < hosts; ++site)
+    scenario.hosts.push_back({.link = LinkOptions{.latency = up_to(milliseconds(3))}});
+  core::ps::CoordinatorOptions& run = scenario.run;
+  run.workers = run.quorum.machines = scenario.agent.min_machines = hosts;
+  run.servers = static_cast<std::uint32_t>(1 + rng.below(2));
+  run.code = cat(rng.chance(1, 2) ? "frc" : "crc", ":s=", s);
+  if (rng.chance(1, 2)) {
+    run.code = cat("lowrank(", run.code, ")");
+    scenario.tensors = {{12, 10}, {6, 1}};
+    scenario.parameter_count = 126;
+  }
+  run.checkpoints.every = seconds(5);
+  // A step has s + 1 partitions, and takes 0.6 s.
+  scenario.speeds = {{.step = milliseconds(600 / (s + 1)), .jitter = 0.05}};
+  scenario.longest_step = milliseconds(1500);
+  run.samples = 60 * hosts * run.batch_size;
+  scenario.agent.lost_after = run.timeouts.silence = seconds(6) + up_to(seconds(9));
+  scenario.agent.minority_timeout = seconds(30);
+  const Time begin = seconds(4) + up_to(seconds(2));
+  for (std::uint64_t count = 0; count < s; ++count) {
+    using enum HostFault::Kind;
+    scenario.host_faults.push_back({.kind = rng.chance(1, 4) ? SwitchOff : Pause,
+                                    .site = static_cast<Site>(1 + rng.below(hosts - 1)),
+                                    .at = begin + up_to(seconds(rng.chance(1, 2) ? 0 : 15)),
+                                    .length = up_to(seconds(25))});
+  }
   return scenario;
 }
 

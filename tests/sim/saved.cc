@@ -41,7 +41,7 @@ PACELINE_STRUCT(optim::OptimizerConfig, name, momentum, nesterov, weight_decay)
 PACELINE_STRUCT(optim::Schedule, name, warmup)
 PACELINE_STRUCT(core::Timeouts, silence, hang, server, workers, save, start, rejoin)
 PACELINE_STRUCT(core::QuorumOptions, machines, timeout)
-PACELINE_STRUCT(core::CheckpointOptions, every_samples)
+PACELINE_STRUCT(core::CheckpointOptions, every, every_samples)
 PACELINE_STRUCT(core::ps::EvaluationOptions, enabled, every_samples, target_accuracy,
                 stop_at_target)
 PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, stream_unit,
@@ -72,7 +72,7 @@ PACELINE_STRUCT(ScriptOptions, reads_ahead, patience, epochs, max_steps, breaks_
 PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size, script,
                 speeds, step_floor, evaluation, retry, give_up, start_within, start_at, hosts,
                 host_cuts, host_faults, agent_faults, agent, network, cuts, faults, bad_worker,
-                calm_from, reports_deaths, torn, may_fail, limit, max_norm)
+                calm_from, reports_deaths, torn, may_fail, longest_step, limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)

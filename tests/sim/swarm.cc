@@ -6,6 +6,7 @@
 //   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep/run.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
 //   paceline-swarm --reboots --seeds 1-2000     reboots hosts whose scripts start slowly
+//   paceline-swarm --freezes --seeds 1-2000     freezes as many hosts as a gradient code tolerates
 //   paceline-swarm --rough --seeds 1-20000      runs exact steps with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times unequal hosts (lockstep/fleet.h)
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
@@ -37,7 +38,7 @@ struct Arguments {
   std::uint64_t first = 1;
   std::uint64_t last = 100;
   bool verbose = false;
-  std::string kind;  // "--lockstep", "--hosts", "--reboots", "--rough", "--fleets" or empty.
+  std::string kind;  // An option such as "--hosts", or empty.
   bool saves = false;
   bool prints_hashes = false;
   bool are_files_saved = false;
@@ -50,7 +51,7 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
     if (words[i] == "--verbose") {
       arguments.verbose = true;
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
-               words[i] == "--fleets" || words[i] == "--reboots") {
+               words[i] == "--fleets" || words[i] == "--reboots" || words[i] == "--freezes") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -134,6 +135,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--hosts") return {.ps = draw_hosts(seed)};
   if (arguments.kind == "--reboots" && seed % 4 == 0) return {.ps = draw_reboots(seed)};
   if (arguments.kind == "--reboots") return {.lockstep = lockstep::draw_reboots(seed)};
+  if (arguments.kind == "--freezes") return {.ps = draw_freezes(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
   if (arguments.kind == "--lockstep") return {.lockstep = lockstep::draw_setup(seed)};
@@ -200,10 +202,10 @@ int swarm(const Arguments& arguments) {
 int main(int argc, char** argv) {
   const auto arguments = paceline::sim::parse({argv + 1, argv + argc});
   if (!arguments) {
-    std::fprintf(
-        stderr,
-        "usage: paceline-swarm [FILE|FOLDER|--lockstep|--hosts|--reboots|--rough|--fleets] "
-        "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
+    std::fprintf(stderr,
+                 "usage: paceline-swarm "
+                 "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--rough|--fleets] "
+                 "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }
   return paceline::sim::swarm(*arguments);

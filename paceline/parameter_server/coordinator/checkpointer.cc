@@ -108,7 +108,7 @@ void Checkpointer::written(const Saved& saved, bool is_periodic) {
   last_.took = last_.collecting + (out_.now() - last_.at);
   if (saved.problem.empty()) {
     ++stats_.checkpoints.written;
-    if (!is_writing()) stats_.checkpoints.newest = newest_;
+    if (!is_writing()) stats_.checkpoints.newest = {newest_, newest_};
   } else {
     out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
   }

@@ -78,6 +78,8 @@ void Coordinator::on(const Received& received) {
       if (is_server) from_server(from.index, message, payload);
     } else if constexpr (requires { from_worker(worker, message); }) {
       if (is_worker) return from_worker(worker, message);
+    } else if constexpr (requires { from_worker(worker, message, payload); }) {
+      if (is_worker) return from_worker(worker, message, payload);
     }
     if constexpr (requires { from_node(from, message); }) from_node(from, message);
   };
@@ -92,16 +94,31 @@ void Coordinator::on(const Started&) {
   }
   detector_.start();
   startup_->start();
+  if (options_.history.restores) {
+    restore_.emplace(Restore::Parts{options_, out_, roster_.machines(), detector_,
+                                    metrics_.stats().checkpoints});
+  }
   out_.emit(SetTimer{TimerId::Tick, out_.now() + kCoordinatorTick});
 }
 
 void Coordinator::try_start() {
+  if (restore_) return advance_restore();
   if (startup_ && !is_finished_) follow(startup_->advance());
+}
+
+void Coordinator::advance_restore() {
+  if (is_finished_ || !restore_->advance()) return;
+  options_.history.resume = restore_->model();
+  restore_.reset();
+  metrics_.begin_at(options_.history.resume.get());
+  startup_->start();
+  admit_deferred();
+  end_if_no_worker_is_left();
 }
 
 // The workers of this host come first, because the others wait for the model that they define.
 void Coordinator::admit_deferred() {
-  if (!recovery() || is_finished_) return;
+  if (!recovery() || restore_ || is_finished_) return;
   const std::map<WorkerId, protocol::Join> deferred = recovery()->take_deferred();
   for (const bool is_remote : {false, true}) {
     for (const auto& [worker, join] : deferred) {
@@ -123,7 +140,6 @@ void Coordinator::follow(Startup::Outcome outcome) {
   training_->start(requested_);
 }
 
-// Before training there is no model to save.
 void Coordinator::end(Stop reason) {
   if (training_) return training_->end(std::move(reason));
   finish(reason);
@@ -193,6 +209,11 @@ void Coordinator::finish(const Stop& stop) {
     out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Warning, stop.why);
     return out_.emit(stop);
   }
+  // No training has followed the restore. The model may exist only in this process.
+  if (const auto& model = options_.history.resume; model && options_.history.restores) {
+    metrics_.stats().model.saved = model->version;
+    out_.emit(Save{Save::When::Stopped, *model});
+  }
   metrics_.stats().phase = Phase::Done;
   metrics_.stats().failure = why_it_failed(stop);
   const auto tell = [&](NodeId node) {
@@ -257,6 +278,7 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
   lower_memory_limit(metrics_.stats(), out_, died);
   if (!died.returns) roster_.ended(worker);
   if (!died.returns && startup_) startup_->quorum().ended(worker);
+  if (restore_) restore_->forget(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   if (training_ && training_->is_leaving(worker)) {
     remove(worker, std::nullopt);
@@ -265,10 +287,17 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
   } else if (died.signal != 0 || died.exit_code != 0) {
     failures_.explain(failure);
   }
+  last_death_ = failure;
   try_start();
+  end_if_no_worker_is_left();
+}
+
+// A run that restores its model first finishes that, so that it can save the model.
+void Coordinator::end_if_no_worker_is_left() {
+  if (!last_death_ || restore_) return;
   if (!roster_.all_ended() || (training_ && roster_.machines().may_regain_workers())) return;
   const Failure* const known = failures_.last_of_a_worker();
-  const Failure& named = known != nullptr ? *known : failure;
+  const Failure& named = known != nullptr ? *known : *last_death_;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
 }
 
@@ -281,6 +310,7 @@ void Coordinator::on(const MachinesChanged& changed) {
   for (const WorkerId worker : change.gone) {
     const NodeId node = worker_node(worker);
     held_back_.erase(worker);
+    if (restore_) restore_->forget(worker);
     if (training_ && training_->is_leaving(worker)) remove(worker, std::nullopt);
     remove(worker, failure_of(node, FailureCause::Connection, "the run has lost its machine"));
     roster_.disconnected(node, out_.now());
@@ -361,6 +391,8 @@ void Coordinator::tick() {
   if (is_finished_) return;
   if (training_) {
     training_->tick(failures_.exit_code());
+  } else if (restore_) {
+    advance_restore();
   } else {
     follow(startup_->tick(requested_.has_value()));
   }
@@ -525,6 +557,11 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   if (roster_.is_remote(worker) && detector_.cannot_talk(worker)) {
     return admission_.refuse(worker_node(worker), kUnreadable);
   }
+  if (restore_) {
+    recovery()->defer(worker, join);
+    restore_->take(worker, join);
+    return advance_restore();
+  }
   if (startup_ && startup_->defers(worker)) return recovery()->defer(worker, join);
   if (!roster_.has_model()) {
     const std::uint64_t limit = roster_.max_shards(join);
@@ -593,6 +630,13 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye)
   if (!training_ || !training_->awaits_last_push(worker, goodbye)) remove(worker, std::nullopt);
 }
 
+void Coordinator::from_worker(WorkerId worker, const protocol::Chunk& chunk,
+                              const Payload& payload) {
+  if (!restore_) return;
+  restore_->take(worker, chunk, payload);
+  advance_restore();
+}
+
 // ---- messages of anybody ----
 
 void Coordinator::from_node(NodeId node, const protocol::Join& join) {
@@ -625,6 +669,7 @@ void Coordinator::from_node(NodeId node, const protocol::Ping& ping) {
 
 void Coordinator::from_node(NodeId node, const protocol::Pong& pong) {
   const WorkerId worker{node.index};
+  if (node.role == Role::Worker && restore_) restore_->take(worker, pong);
   if (node.role != Role::Worker || !roster_.has(node) || !roster_.is_in(worker)) return;
   if (auto failure = hangs_.take(worker, pong.activity)) remove(worker, std::move(failure));
 }

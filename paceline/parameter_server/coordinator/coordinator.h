@@ -8,6 +8,7 @@
 
 #include "paceline/core/hang_detector.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
+#include "paceline/parameter_server/coordinator/restore.h"
 #include "paceline/parameter_server/coordinator/shutdown.h"
 #include "paceline/parameter_server/coordinator/startup.h"
 
@@ -25,6 +26,7 @@ namespace paceline::core::ps {
 //                             PushTracker, Ledger,   waits for its
 //                             Quarantine             evaluation
 //
+// After a lost server, Restore comes first, and finds the model for Startup.
 // The other parts serve all stages. Each part's header states its invariants.
 class Coordinator {
  public:
@@ -40,6 +42,8 @@ class Coordinator {
   RunStats stats_at(Time now) const { return metrics_.stats_at(now); }
   std::uint64_t decisions() const { return log_.last(); }
   const Training* training() const { return training_ ? &*training_ : nullptr; }  // null: not yet
+  // The model for empty servers. It is null if a worker makes a new one, and during training.
+  const std::shared_ptr<const Checkpoint>& first_model() const { return options_.history.resume; }
 
  private:
   void on(const Started&);
@@ -73,6 +77,7 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::Progress& progress);
   void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
+  void from_worker(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   // Messages from anybody.
   void from_node(NodeId node, const protocol::Join& join);
   void from_node(NodeId node, const protocol::Evaluated& evaluated);
@@ -85,6 +90,7 @@ class Coordinator {
   void tick();
   void remove_silent();
   void worker_died(WorkerId worker, const ProcessDied& died);
+  void end_if_no_worker_is_left();
   void remove(WorkerId worker, std::optional<Failure> failure);
   void remove_evaluator(Failure failure, bool returns);
   void lose_server(const std::string& why, Successor successor = Successor::Generation);
@@ -95,6 +101,7 @@ class Coordinator {
 
   // From stage to stage.
   void try_start();
+  void advance_restore();
   void follow(Startup::Outcome outcome);
   void end(Stop reason);
   void follow_quarantine();
@@ -115,6 +122,7 @@ class Coordinator {
   Checkpointer checkpointer_;
   Admission admission_;
 
+  std::optional<Restore> restore_;             // until new servers have a model to begin with
   std::optional<Startup> startup_;             // until training begins
   std::optional<Training> training_;           // from then on
   std::optional<CodeWatch> code_watch_;        // the same, with a gradient code
@@ -122,6 +130,7 @@ class Coordinator {
   std::optional<Stop> requested_;              // by the user or the agent, and not obeyed yet
   std::map<WorkerId, Incarnation> held_back_;  // Workers that are ready, but in quarantine.
   std::optional<Time> moves_since_;            // The coordinator saves the model for other servers.
+  std::optional<Failure> last_death_;          // of a worker
   bool is_finished_ = false;
 };
 

@@ -28,12 +28,16 @@ Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
   resize(options.machines.empty() ? options.workers : 0);
   const Checkpoint* const checkpoint = options.history.resume.get();
-  stats_.version = checkpoint ? checkpoint->version : 0;
-  stats_.checkpoints.newest = checkpoint ? checkpoint->samples : 0;
+  stats_.checkpoints.newest = checkpoint ? checkpoint->saved_progress() : SavedProgress{};
   stats_.checkpoints.awaits_beyond.reset();
-  stats_.samples.applied = checkpoint ? checkpoint->in_units(checkpoint->samples) : 0;
-  stats_.samples.skipped = checkpoint ? checkpoint->in_units(checkpoint->samples_skipped) : 0;
+  begin_at(checkpoint);
   if (options.history.term == 0) stats_.samples.before = stats_.samples.applied;
+}
+
+void Metrics::begin_at(const Checkpoint* model) {
+  stats_.version = model ? model->version : 0;
+  stats_.samples.applied = model ? model->in_units(model->samples) : 0;
+  stats_.samples.skipped = model ? model->in_units(model->samples_skipped) : 0;
 }
 
 void Metrics::resize(std::uint32_t workers) {

@@ -25,11 +25,15 @@ class Metrics {
   RunStats& stats() { return stats_; }
   const RunStats& stats() const { return stats_; }
   RunStats stats_at(Time now) const;  // Includes the waits that are still open.
-  Time since_start() const { return stats_.training ? out_.now() - stats_.started : Time{}; }
+  Time since_start() const {
+    const bool has_begun = stats_.training || stats_.pushes.applied > 0;
+    return has_begun ? out_.now() - stats_.started : Time{};
+  }
 
   // The run stands here before training, or after an update.
   void set_progress(Version version, const Ledger& ledger);
   // epoch: samples.
+  void begin_at(const Checkpoint* model);  // Null stands for a new model.
   void training_began(const Ledger& ledger, std::uint64_t epoch);
 
   // ---- workers

@@ -244,22 +244,30 @@ void Recovery::count_lost_samples(bool are_servers_new) {
   const std::uint64_t dropped = lost(reached, applied);
   (are_servers_new ? again.server : again.coordinator) +=
       lost(before.leased, state_.ledger.in_units(state_.ledger.leased_count())) + dropped;
-  // Servers also become new before the first step, when they spread over the first machines.
+  // Servers also become new before the first step, when they move to the first machines.
   if (!are_servers_new || reached == 0) return;
   const std::string unit = cat(" ", options_.unit());
   out_.log(Level::Warning, dropped == 0
                                ? cat("the run goes on after ", applied, unit, ", with new servers")
                                : going_back(cat(applied, unit), cat("at least ", dropped, unit),
                                             "a server is lost, and no newer model is left"));
-  const auto is_server = [](const Failure& failure) { return failure.node.role == Role::Server; };
+}
+
+void Recovery::report_lost_optimizer_state(const Checkpoint& model) {
   const auto has_state = [](const auto& config) {
     return config.name != "sgd" || config.momentum > 0;
   };
-  if (std::ranges::any_of(metrics_.stats().failures, is_server) &&
-      std::ranges::any_of(roster_.optimizer_configs(), has_state)) {
-    metrics_.differs(
-        {"optimizer_state", "a lost server has taken the optimizer's newest state with it"});
-  }
+  if (model.optimizer_lag == 0 || std::ranges::none_of(roster_.optimizer_configs(), has_state))
+    return;
+  const std::uint64_t kept = model.saved_progress().optimizer;
+  const std::string text =
+      kept == 0 ? "a lost server had the only optimizer state, so the optimizer starts afresh"
+                : cat("a lost server had the newest optimizer state. The run takes that state from "
+                      "its checkpoint after ",
+                      model.in_units(kept), " ", options_.unit(), ", and keeps the weights after ",
+                      model.in_units(model.samples));
+  out_.log(Level::Warning, text);
+  add_reason(metrics_.stats().pushes.differences, {"optimizer_state", text});
 }
 
 std::optional<RunState> Recovery::finish() {
@@ -284,6 +292,7 @@ std::optional<RunState> Recovery::finish() {
   }
   // An earlier coordinator may have given new servers their model, and died before it trained.
   count_lost_samples(furthest.decided == 0);
+  if (are_servers_new && checkpoint) report_lost_optimizer_state(*checkpoint);
   plan_superstep();
   return std::move(state_);
 }

@@ -74,6 +74,7 @@ class Recovery {
   void publish_first(std::vector<PushId> drop);
   void plan_superstep();
   void count_lost_samples(bool are_servers_new);
+  void report_lost_optimizer_state(const Checkpoint& model);
 
   const CoordinatorOptions& options_;
   Outbox& out_;

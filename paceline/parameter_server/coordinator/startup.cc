@@ -66,17 +66,7 @@ std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register
   if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
   if (std::exchange(has_examined_servers_, true)) return std::nullopt;
   if (recovery_.do_servers_disagree()) return servers_disagree();
-  const Checkpoint* const own = options_.history.resume.get();
-  if (!recovery_.have_servers_trained()) {
-    restored_ = own != nullptr ? own->samples : 0;
-    return std::nullopt;
-  }
-  if (message.decided == 0) {  // An earlier coordinator has restored them, and died.
-    if (own != nullptr && own->samples > message.progress.samples) return servers_disagree();
-    restored_ = message.progress.samples;
-  }
-  options_.history.resume = nullptr;
-  roster_.forget_checkpoint();
+  if (recovery_.have_servers_trained()) options_.history.resume = nullptr;
   return std::nullopt;
 }
 
@@ -86,7 +76,6 @@ void Startup::left(WorkerId worker) {
 }
 
 Startup::Outcome Startup::advance() {
-  if (awaits_checkpoint()) return Waiting{};
   if (!roster_.all_initialised()) return Waiting{};
   if (recovery_.awaits_workers() && out_.now() - waits_since_ < kRejoin) {
     return Waiting{};
@@ -96,14 +85,6 @@ Startup::Outcome Startup::advance() {
   if (!are_enough && (roster_.awaited_count() > 0 || ready == 0)) return Waiting{};
   if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
   return begin();
-}
-
-// New servers must not begin with an older model than another machine has on its disk. The agent
-// fetches that checkpoint for the next coordinator, or gives up on it.
-bool Startup::awaits_checkpoint() {
-  const bool awaits = restored_ && roster_.machines().has_newer_checkpoint(*restored_);
-  metrics_.stats().checkpoints.awaits_beyond = awaits ? restored_ : std::nullopt;
-  return awaits;
 }
 
 std::optional<Startup::Outcome> Startup::await_quorum() {
@@ -168,7 +149,7 @@ Stop Startup::give_up() const {
 Startup::Outcome Startup::tick(bool is_stopping) {
   const bool has_no_workers = roster_.machines().present_workers().empty();
   const bool may_rejoin = options_.history.term > 0 && has_no_workers && !is_stopping;
-  if ((may_rejoin && rejoin_.holds(out_)) || awaits_checkpoint()) {
+  if (may_rejoin && rejoin_.holds(out_)) {
     waits_since_ = out_.now();
     reminder_ = Reminder(out_.now(), kUsualStart);
   }

@@ -53,7 +53,6 @@ class Startup {
 
  private:
   std::optional<Outcome> await_quorum();  // Null: the machines are there.
-  bool awaits_checkpoint();
   Outcome begin();
   void regroup(CodeGroup group);
   void stop_awaiting_other_hosts();
@@ -70,7 +69,6 @@ class Startup {
   Quorum quorum_{options_.quorum, roster_.machines()};
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   bool has_examined_servers_ = false;
-  std::optional<std::uint64_t> restored_;  // Samples of the model with which new servers begin.
   Time waits_since_{};
   Reminder reminder_;
 };

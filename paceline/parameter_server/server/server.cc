@@ -14,7 +14,7 @@ constexpr Duration kMaxReportWait = std::chrono::seconds(8);
 }  // namespace
 
 Server::Server(ServerOptions options, BufferPool& pool)
-    : options_(std::move(options)), pool_(pool), shard_(pool) {}
+    : options_(std::move(options)), shard_(pool) {}
 
 Outputs Server::step(Time now, const Input& input, Outputs outputs) {
   out_.begin(now, outputs);

@@ -101,7 +101,6 @@ class Server {
   void fail(ExitCode exit_code, const std::string& why);
 
   ServerOptions options_;
-  BufferPool& pool_;
   Outbox out_;
   bool stopped_ = false;
   struct Link {

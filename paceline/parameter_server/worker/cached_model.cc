@@ -44,6 +44,22 @@ void CachedModel::note(const Received& received) {
   if (is_whole && marker != markers_.end()) cached_ = {welcome_, marker->second, parts_};
 }
 
+std::optional<protocol::CommitMarker> CachedModel::marker() const {
+  return cached_ ? std::optional(cached_->marker) : std::nullopt;
+}
+
+Payload CachedModel::piece(const protocol::FetchWeights& wanted) const {
+  constexpr std::uint64_t kPieceBytes = 1U << 20U;
+  if (!cached_ || cached_->marker.version != wanted.version) return nullptr;
+  std::uint64_t offset = wanted.offset;
+  for (const Part& part : cached_->parts) {
+    const std::uint64_t size = size_of(part.parameters);
+    if (offset < size) return slice(part.parameters, offset, std::min(kPieceBytes, size - offset));
+    offset -= size;
+  }
+  return nullptr;
+}
+
 std::optional<Checkpoint> CachedModel::checkpoint() const {
   if (!cached_) return std::nullopt;
   const protocol::RunProgress& progress = cached_->marker.progress;
@@ -57,7 +73,8 @@ std::optional<Checkpoint> CachedModel::checkpoint() const {
                         .samples_skipped = progress.samples_skipped,
                         .settled = progress.settled,
                         .policy_state = progress.policy,
-                        .facts = facts_};
+                        .facts = facts_,
+                        .optimizer_lag = progress.samples};
   for (std::size_t s = 0; s < cached_->parts.size(); ++s) {
     const protocol::Shard& shard = cached_->welcome.shards[s];
     const Payload& parameters = cached_->parts[s].parameters;

@@ -24,8 +24,11 @@ class CachedModel {
               std::vector<protocol::Fact> facts = {});
 
   void note(const Received& received);  // Call it with each message that the worker gets.
-  // Returns null before the first whole model.
+  // These two return null before the first whole model.
+  std::optional<protocol::CommitMarker> marker() const;
   std::optional<Checkpoint> checkpoint() const;
+  // Returns the next bytes of the flat vector, or null if the cache does not have them.
+  Payload piece(const protocol::FetchWeights& wanted) const;
 
  private:
   struct Part {

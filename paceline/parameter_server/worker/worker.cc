@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -17,7 +18,9 @@ Worker::Worker(WorkerOptions options, BufferPool& pool)
     : backoff_(options.retry, options.retry_max),
       slot_(options.step_floor, BatchSplit::of(options.trainer.start)),
       options_(std::move(options)),
-      pool_(pool) {}
+      pool_(pool),
+      cached_(options_.trainer.tensors, options_.trainer.dataset_size, options_.trainer.inputs,
+              facts_of(options_.trainer.profile, options_.trainer.untrained)) {}
 
 Outputs Worker::step(Time now, const Input& input, Outputs outputs) {
   if (session_.state() == SessionState::Stopped) return outputs;
@@ -32,6 +35,7 @@ void Worker::on(const Received& received) {
   const bool is_coordinator = from == kCoordinator;
   const bool is_server = stay_ && stay_->shards.has(from);
   if (is_coordinator) session_.hear(out_.now());
+  if (options_.caches_model) cached_.note(received);
   const auto route = [&]<typename Message>(const Message& message) {
     if constexpr (std::is_same_v<Message, protocol::Ping>) {
       out_.send(from, protocol::Pong{message.number});
@@ -109,7 +113,8 @@ void Worker::send_join() {
                            .max_steps = trainer.max_steps,
                            .caches_model = options_.caches_model,
                            .in_flight = stay_ ? stay_->steps.in_flight() : protocol::InFlight{},
-                           .profile = trainer.profile});
+                           .profile = trainer.profile,
+                           .cached = cached_.marker()});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {
@@ -369,11 +374,25 @@ void Worker::ask_for_samples() {
   out_.send(kCoordinator, protocol::Ask{stay_->incarnation, stay_->steps.next_step()});
 }
 
+// ---- the cached model ----
+
+void Worker::from_coordinator(const protocol::FetchWeights& wanted) {
+  if (Payload piece = cached_.piece(wanted))
+    out_.send(kCoordinator, protocol::Chunk{wanted.version, wanted.offset}, std::move(piece));
+}
+
+// The driver finishes the write before the process ends.
+void Worker::on(const SaveNow&) {
+  if (auto checkpoint = cached_.checkpoint())
+    out_.emit(Save{Save::When::Running, std::move(*checkpoint)});
+}
+
 // ---- the end ----
 
 void Worker::from_coordinator(const protocol::Finish& finish) { stop(ExitCode::Ok, finish.why); }
 
 void Worker::on(const StopRequested& request) {
+  if (request.saves_cache) on(SaveNow{});
   leaving_ = {request, out_.now()};
   if (!request.drains) return leave(false);
   leave_if_drained();

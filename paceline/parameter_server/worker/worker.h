@@ -9,6 +9,7 @@
 
 #include "paceline/base/bytes.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/compute_slot.h"
 #include "paceline/parameter_server/worker/session.h"
 #include "paceline/parameter_server/worker/shard_client.h"
@@ -28,7 +29,7 @@ struct WorkerOptions {
   // Number of vectors, and the scalars, with which the servers' optimizer begins (OptimizerStart).
   std::size_t state_vectors = 0;
   std::vector<float> state_scalars = {};
-  bool caches_model = false;  // Its driver keeps the last model.
+  bool caches_model = false;  // It keeps the newest weights in a CachedModel.
   const CodeLibrary* codes =
       nullptr;            // Must outlive the worker. Null: a run with a code is refused.
   Duration step_floor{};  // Least time for a gradient, to imitate a slow machine.
@@ -83,6 +84,7 @@ class Worker {
   void on(const MoreComputed& computed);
   void on(const protocol::ScriptTiming& timing);
   void on(const StopRequested& stop);
+  void on(const SaveNow&);
   template <typename Other>
   void on(const Other&) {}  // The other inputs are for other roles.
 
@@ -90,6 +92,7 @@ class Worker {
   void from_coordinator(const protocol::Expelled& expelled);
   void from_coordinator(const protocol::Lease& lease);
   void from_coordinator(const protocol::Dropped& dropped);
+  void from_coordinator(const protocol::FetchWeights& wanted);
   void from_coordinator(const protocol::Finish& finish);
   // The worker has an incarnation when it takes these.
   void from_server(std::uint32_t server, const protocol::Initialised&);
@@ -132,6 +135,7 @@ class Worker {
   std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
   WorkerOptions options_;
   BufferPool& pool_;
+  CachedModel cached_;
 };
 
 }  // namespace paceline::core::ps

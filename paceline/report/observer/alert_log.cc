@@ -43,10 +43,10 @@ std::string fix_of(const core::Failure& failure) {
   using Cause = core::FailureCause;
   const std::string log = cat("logs/", to_string(failure.node.role), "-", failure.node.index,
                               ".log in the run's folder");
-  if (failure.node.role != Role::Worker) return cat("If this happens again, read ", log);
   if (failure.cause == Cause::Silence || failure.cause == Cause::Connection) {
     return "Check that machine and its network. If Paceline has ended there, start it again";
   }
+  if (failure.node.role != Role::Worker) return cat("If this happens again, read ", log);
   if (failure.cause == Cause::Outlier) return "Check the GPU and the memory of that machine";
   return cat(failure.cause == Cause::Signal
                  ? "Check whether that machine ran out of memory, and read "

@@ -15,6 +15,7 @@ core::agent::Options options_of_agents(const Workload& workload) {
   options.is_script = true;
   options.is_resumed = workload.run.history.resume != nullptr;
   options.engine = core::Engine::Lockstep;
+  options.checkpoint_every = workload.run.checkpoints.every;
   options.min_machines = workload.run.quorum.machines;
   return options;
 }
@@ -144,7 +145,7 @@ void Run::write(Pid pid, const core::Save& save, const std::function<void()>& on
   const Site site = topology_.site_of(pid);
   if (processes_[pid].script) {
     hosts_.disk(site).cached = checkpoint;
-    return hosts_.say(pid, core::agent::CacheSaved{});
+    return hosts_.say(pid, core::agent::CacheSaved{checkpoint->saved_progress()});
   }
   when_awake(pid, world_.now() + kWrite, [=, this, when = save.when] {
     Disk& disk = hosts_.disk(site);

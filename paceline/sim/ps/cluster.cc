@@ -22,6 +22,7 @@ core::agent::Options agent_options(const Scenario& scenario) {
   options.evaluates = scenario.run.evaluation.enabled;
   options.is_resumed = scenario.run.history.resume != nullptr;
   options.engine = core::Engine::ParameterServer;
+  options.checkpoint_every = scenario.run.checkpoints.every;
   options.servers = scenario.run.servers;
   return options;
 }
@@ -304,15 +305,17 @@ void Cluster::carry_out(core::MakeInitial& initial) {
 
 void Cluster::carry_out(Pid pid, const core::Save& save) {
   const core::Checkpoint& checkpoint = save.checkpoint;
+  const auto write = [this, pid, written = std::make_shared<const core::Checkpoint>(checkpoint)] {
+    hosts_.disk(topology_.site_of(pid)).add(written);
+  };
+  if (node_of(pid).role == Role::Worker) {
+    write();
+    return hosts_.say(pid, core::agent::CacheSaved{checkpoint.saved_progress()});
+  }
   if (options_.saved) options_.saved(save);
   const bool is_last = save.when != core::Save::When::Running;
   const bool is_full = !is_last && rng_.chance(1, 8);
   const Duration takes = is_last && !has_faults() ? Duration{} : scenario_.evaluation;
-  const auto written = std::make_shared<const core::Checkpoint>(checkpoint);
-  const auto write = [this, pid, written] {
-    Disk& disk = hosts_.disk(topology_.site_of(pid));
-    disk = {.checkpoint = written, .stats = disk.stats};
-  };
   world_.plan(world_.now() + takes, [this, pid, is_full, is_last, write] {
     if (!is_full && !is_last) {
       const bool is_torn = !is_alive(pid) || rng_.chance(scenario_.torn.of, scenario_.torn.in);

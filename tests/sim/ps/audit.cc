@@ -20,6 +20,13 @@ std::shared_ptr<const CheckedCode> code_of(const protocol::Coding& coding) {
   return coding.spec.empty() ? nullptr : std::make_shared<const CheckedCode>(coding);
 }
 
+// On several hosts, the code is chosen only when the workers are there. A Welcome then names it.
+protocol::Coding first_coding(const TestScenario& scenario) {
+  const core::ps::CoordinatorOptions& run = scenario.run;
+  const bool is_chosen_later = !run.code.empty() && !scenario.hosts.empty();
+  return {is_chosen_later ? "uncoded" : run.code, run.workers, run.seed};
+}
+
 const core::ps::Server& server_of(const TestProcess& process) {
   return *std::get<std::unique_ptr<core::ps::Server>>(process.role);
 }
@@ -48,7 +55,7 @@ Audit::Audit(const TestScenario& scenario, core::GradientSource& source, const W
       processes_(processes),
       topology_(topology),
       hosts_(hosts),
-      coding_{scenario_.run.code, scenario_.run.workers, scenario_.run.seed},
+      coding_(first_coding(scenario)),
       updates_(scenario, source, code_of(coding_)) {}
 
 void Audit::expect_policy(const std::string& spec) { sync_.emplace(spec, code_of(coding_)); }
@@ -58,7 +65,7 @@ void Audit::expect_policy(const std::string& spec) { sync_.emplace(spec, code_of
 std::string Audit::see_coordinator(bool has_new_servers, Fallback fallback) {
   if (hosts_.is_forked()) return {};
   updates_.taken_over();
-  fallback_ = has_new_servers ? std::nullopt : std::optional(fallback);
+  fallback_ = fallback;
   if (!has_new_servers) return {};
   const core::Checkpoint* const model = fallback.model.get();
   const Version kept = model != nullptr ? model->version : 0;

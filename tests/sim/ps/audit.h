@@ -10,7 +10,6 @@
 #include <string_view>
 #include <utility>
 
-#include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/sim/ps/process.h"
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/world.h"
@@ -24,13 +23,12 @@ struct TestProcess : Process {
   bool is_main = false;
   const Fault* hang = nullptr;  // Its loader has been stuck since `hung_since`.
   Time hung_since{};
-  Script* script = nullptr;                       // The trainer, if that is a script.
-  bool is_blocked = false;                        // The script does not begin the batch yet.
-  std::unique_ptr<core::ps::CachedModel> cached;  // Only for the first worker of a host.
-  std::uint64_t generation = 0;                   // Of a server.
-  Time progressed{};            // Start of the process, or of its last computation.
-  Incarnation incarnation = 0;  // From its last Welcome.
-  core::GradientComputed made;  // The last push that it computed.
+  Script* script = nullptr;      // The trainer, if that is a script.
+  bool is_blocked = false;       // The script does not begin the batch yet.
+  std::uint64_t generation = 0;  // Of a server.
+  Time progressed{};             // Start of the process, or of its last computation.
+  Incarnation incarnation = 0;   // From its last Welcome.
+  core::GradientComputed made;   // The last push that it computed.
 };
 
 // The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
@@ -53,6 +51,10 @@ class Audit {
   // is checked.
   void expect_policy(const std::string& spec);
   std::string see_coordinator(bool has_new_servers, Fallback fallback);
+  // The coordinator may have found newer weights than its disk has.
+  void see_first_model(const std::shared_ptr<const core::Checkpoint>& model) {
+    if (fallback_) fallback_->model = model;
+  }
   // The servers of `before` are given up, although they have not been killed yet.
   void see_generation(const core::agent::ClusterMap& before, Site leader);
   std::string see_step(Pid server);

@@ -8,6 +8,7 @@
 #include "tests/sim/checked_run.h"
 #include "tests/sim/ps/audit.h"
 #include "tests/sim/ps/clipping_trainer.h"
+#include "tests/sim/ps/restore_checker.h"
 #include "tests/sim/ps/sources.h"
 
 namespace paceline::sim {
@@ -55,6 +56,17 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (!result_.failure.empty()) return;
     if (result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
     fail(audit_.check_progress(coordinator(), coordinator_pid_, ended_));
+    if (test_.longest_step) check_pace(coordinator().stats());
+  }
+
+  void check_pace(const core::RunStats& stats) {
+    if (stats.version > version_) {
+      version_ = stats.version;
+      stepped_ = world_.now();
+    }
+    const bool trains = version_ > 0 && stats.phase <= core::Phase::Training;
+    if (trains && world_.now() - stepped_ > *test_.longest_step)
+      fail(cat("promise 17: the run makes no step since ", fixed(to_seconds(stepped_), 3), " s"));
   }
 
   bool is_over() override {
@@ -82,6 +94,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     process.progressed = std::max(process.progressed, process.paused_until);
     if (had_coordinator && pid == coordinator_pid_) {
       expect_policy();
+      restores_.see_coordinator(site, has_new_servers);
       const auto& model = test_.run.history.resume;
       fail(audit_.see_coordinator(has_new_servers,
                                   {model, model ? hosts_.disk(site).checkpoint : nullptr}));
@@ -91,13 +104,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   Pid spawn_worker(Site site, const core::agent::Spawn& spawn) {
     const Pid pid = start(new_process(), spawn.node, site);
-    const bool caches_model = spawn.local == 0;
-    start_worker(pid, caches_model);
-    if (caches_model) {
-      const core::ps::TrainerInfo& info = processes_[pid].thread.trainer->info();
-      processes_[pid].cached =
-          std::make_unique<core::ps::CachedModel>(info.tensors, info.dataset_size, info.inputs);
-    }
+    start_worker(pid, /*caches_model=*/true);
     if (spawn.node.index < test_.start_at.size() && !test_.hosts.empty())
       pause(pid, test_.start_at[spawn.node.index]);
     boot(pid);
@@ -107,6 +114,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   void on_end(Pid pid, const ProcessEnd& end) override {
     CheckedHosts::on_end(pid, end);
     audit_.see_end(pid);
+    restores_.see_end(pid);
   }
 
   // ---- faults
@@ -178,9 +186,6 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void step_role(Pid pid, const core::Input& input) override {
     TestProcess& process = processes_[pid];
-    const auto* received = std::get_if<core::Received>(&input);
-    if (process.cached && std::holds_alternative<core::SaveNow>(input)) save_cache(pid);
-    if (process.cached && received != nullptr) process.cached->note(*received);
     if (const auto* main = std::get_if<core::MainChanged>(&input)) {
       process.is_main = main->is_main;
       if (process.is_main && process.script != nullptr) {
@@ -189,9 +194,13 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       }
     }
     audit_.see_input(pid, input);
+    restores_.see_input(pid, input);
     if (options_.keep_log) log_input(pid, input);
     Cluster::step_role(pid, input);
     if (process.node.role == Role::Server) fail(audit_.see_step(pid));
+    if (pid == coordinator_pid_) fail(restores_.see(coordinator().stats()));
+    if (pid == coordinator_pid_ && coordinator().first_model())
+      audit_.see_first_model(coordinator().first_model());
   }
 
   void log_input(Pid pid, const core::Input& input) {
@@ -217,6 +226,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
         pong->activity = {protocol::ScriptActivity::Kind::Loading, lasted, lasted, 1};
       }
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
+      restores_.see_compute(pid, *compute);
       fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));
     } else if (const auto* record = std::get_if<core::Record>(&output)) {
       if (is_decision(pid, *record)) see_decision(record->line);
@@ -320,16 +330,9 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (processes_[pid].is_main) {
       return world_.plan(soon, [this, pid] { hosts_.say(pid, core::agent::ScriptEnded{}); });
     }
-    const core::StopRequested stop{ExitCode::Ok, "the script has ended"};
+    const core::StopRequested stop{
+        .exit_code = ExitCode::Ok, .why = "the script has ended", .saves_cache = true};
     world_.plan(soon, [this, pid, stop] { deliver(pid, stop); });
-  }
-
-  void save_cache(Pid pid) {
-    if (auto checkpoint = processes_[pid].cached->checkpoint()) {
-      hosts_.disk(topology_.site_of(pid)).cached =
-          std::make_shared<const core::Checkpoint>(std::move(*checkpoint));
-    }
-    hosts_.say(pid, core::agent::CacheSaved{});
   }
 
   TestScenario& test_;  // The driver's scenario is its base.
@@ -337,12 +340,16 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   std::deque<TestProcess> processes_;
   std::vector<const Fault*> waiting_faults_;  // They wait for a step of their worker.
   Audit audit_;
+  RestoreChecker restores_{test_, topology_, hosts_, host_checker_};
+  Version version_ = 0;  // The highest one so far.
+  Time stepped_{};       // Time of that update.
 };
 
 }  // namespace
 
 SimResult run(TestScenario scenario, const SimOptions& options) {
   scenario.agent.is_script = scenario.script.has_value();
+  scenario.run.servers = std::max(scenario.run.servers, scenario.agent.server_hosts);
   Quadratic quadratic(scenario.parameter_count);
   LayeredQuadratic layered(scenario.tensors);
   core::GradientSource& builtin =

@@ -33,9 +33,10 @@ void Barrier::update(BarrierView& view) const {
   std::optional<BestReplica>& best = view.best;
   if (view.stage == BarrierView::Stage::Replica)
     best = find_best_replica(run_.roster, job_.plan, snapshots_.replica());
+  const std::uint64_t step = best ? best->position.step : 0;
   view.copies = {best && snapshots_.covers(best->position), snapshots_.is_fetching(),
                  replication_.transfers.find_spare(best ? count_of(best->position.trained) : 0),
-                 run_.machines.has_newer_checkpoint(best ? best->position.step : 0)};
+                 run_.machines.has_newer_checkpoint({step, step})};
   if (view.stage < BarrierView::Stage::Main) return;
   view.sync_step = sync_step();
   view.main_needs = sync_points_.need(best->position, is_epoch_over(view));

@@ -17,7 +17,7 @@ Metrics::Metrics(const RunHistory& history, Outbox& out)
   stats_.phase = Phase::Starting;
   stats_.training = false;
   stats_.model.saved.reset();
-  stats_.checkpoints.newest = history.resume ? history.resume->samples : 0;
+  stats_.checkpoints.newest = history.resume ? history.resume->saved_progress() : SavedProgress{};
   stats_.checkpoints.awaits_beyond.reset();
   for (WorkerStats& worker : stats_.workers) worker.state = WorkerStats::State::Out;
   if (!stats_.lockstep) {

@@ -37,9 +37,10 @@ class Metrics {
   void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
   void count_checkpoint(const Saved& saved, bool is_final);
-  void set_newest_checkpoint(std::uint64_t step) { stats_.checkpoints.newest = step; }
+  void set_newest_checkpoint(std::uint64_t step) { stats_.checkpoints.newest = {step, step}; }
   void await_checkpoint(std::optional<std::uint64_t> beyond) {
-    stats_.checkpoints.awaits_beyond = beyond;
+    stats_.checkpoints.awaits_beyond.reset();
+    if (beyond) stats_.checkpoints.awaits_beyond = {*beyond, *beyond};
   }
   void write_line();  // Adds a line to metrics.jsonl.
 

@@ -36,11 +36,9 @@ tl::unexpected<Error> misfit(std::string why) {
 Roster::Roster(const CoordinatorOptions& options, const Strategy& strategy)
     : options_(options),
       strategy_(strategy),
-      is_resumed_(options.history.resume != nullptr),
       machines_(options_.machines, options_.workers),
       workers_(machines_.ranks()),
       servers_(options_.servers) {
-  if (options.history.resume) start_ = options.history.resume->start;
   if (options.history.before) start_ = options.history.before->start;
   for (WorkerId id{0}; id.value < slots(); ++id.value) {
     workers_[id.value].is_dead = !machines_.is_present(id);
@@ -165,7 +163,8 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   }
   if (has_model()) return {};
   first_ = join;
-  if (start_.empty()) start_ = join.start;
+  if (start_.empty())
+    start_ = options_.history.resume ? options_.history.resume->start : join.start;
   split_ = split;
   last_position_ =
       split.positions * (join.max_steps - std::min(join.max_steps, first_step(start_)));
@@ -371,7 +370,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
 
 // All models begin alike, so any trusted worker will do. This prefers one of this host.
 std::optional<WorkerId> Roster::choose_initialiser() {
-  if (all_initialised() || is_resumed_) return {};
+  if (all_initialised() || options_.history.resume) return {};
   if (initialiser_ && is_in(*initialiser_)) return initialiser_;
   auto candidates = members();
   std::erase_if(candidates, [&](WorkerId id) {

@@ -104,8 +104,6 @@ class Roster {
   std::optional<protocol::Configure> configure(std::uint32_t server) const;
   std::uint64_t partition_samples() const;  // Requires a gradient code.
 
-  void forget_checkpoint() { is_resumed_ = false; }  // The servers have a newer state.
-
   // ---- workers
   // A process draws its id when it starts, and raises Join::attempt with each request to join. A
   // new request of a member ends its current incarnation.
@@ -172,7 +170,6 @@ class Roster {
 
   const CoordinatorOptions& options_;
   const Strategy& strategy_;
-  bool is_resumed_;  // The first parameters come from a checkpoint, not from a worker.
   Machines machines_;
   Incarnation last_incarnation_ = first_incarnation(options_.history.term);
   std::vector<Worker> workers_;

@@ -1,0 +1,56 @@
+#include "paceline/cluster/early_checkpoints.h"
+
+#include <algorithm>
+#include <chrono>
+
+#include "paceline/cluster/hosts.h"
+
+namespace paceline::core::agent {
+namespace {
+
+// Ten times what a parameter and Adam's two moments need at 200 MB/s.
+constexpr Duration kWaitForAParameter = std::chrono::nanoseconds(600);
+// Scripts end at about the same time, and the final model follows. That needs no checkpoint.
+constexpr Duration kLeastWait = std::chrono::seconds(1);
+
+bool has_model(const ClusterMap& map, const Host& host, const RunStats& stats) {
+  if (host.presence != Presence::Active || (!host.is_trusted && map.engine != Engine::Lockstep))
+    return false;
+  if (map.engine == Engine::ParameterServer && holds_a_shard(map, host.id)) return true;
+  const std::size_t end =
+      std::min<std::size_t>(host.first_worker + host.offer.workers, stats.workers.size());
+  for (std::size_t rank = host.first_worker; rank < end; ++rank) {
+    const WorkerStats::State state = stats.workers[rank].state;
+    if (state != WorkerStats::State::Out && state != WorkerStats::State::SitsOut) return true;
+  }
+  return false;
+}
+
+}  // namespace
+
+void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
+  if (parts_.options.checkpoint_every == Duration{} || map.stopping) return;
+  if (stats == nullptr || stats->phase != Phase::Training) return unsaved_.reset();
+  Turn& turn = parts_.turn;
+  if (!unsaved_ || unsaved_->written != stats->checkpoints.written) {
+    const bool is_first = !unsaved_;
+    unsaved_ = {turn.now, stats->checkpoints.written, stats->samples.applied, is_first};
+  }
+  const auto holds = [&](const Host& host) { return has_model(map, host, *stats); };
+  if (std::ranges::count_if(map.hosts, holds) > 1) {
+    shared_at_ = turn.now;
+  } else if (shared_at_ && turn.has_come(*shared_at_ + kLeastWait)) {
+    shared_at_.reset();
+    unsaved_->is_exposed = true;
+  }
+  const bool has_had_others = map.next_host > kFirstHost + 1;
+  if (!has_had_others || !unsaved_->is_exposed || stats->samples.applied == unsaved_->applied)
+    return;
+  const Duration wait =
+      kWaitForAParameter * static_cast<std::int64_t>(stats->model.parameter_count);
+  if (!turn.has_come(unsaved_->since + std::max(kLeastWait, wait))) return;
+  unsaved_->is_exposed = false;
+  parts_.children.tell(kCoordinator, SaveNow{});
+}
+
+}  // namespace paceline::core::agent
