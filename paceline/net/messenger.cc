@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/net/backoff.h"
 
 namespace paceline::net {
 namespace {
@@ -12,6 +13,10 @@ namespace {
 constexpr Duration kMinPatience = std::chrono::seconds(1);
 constexpr Duration kMaxPatience = std::chrono::seconds(3);
 constexpr Duration kRedialPause = std::chrono::milliseconds(100);
+constexpr Duration kMaxRedialPause = std::chrono::seconds(2);
+// Time without a dial that ends an outage. A dial to an overloaded host may succeed, and its
+// channel soon seems stale again. So success does not end the outage.
+constexpr Duration kCalmAfter = std::chrono::seconds(5);
 constexpr Duration kLastDialTimeout = std::chrono::milliseconds(500);
 
 // An outbox keeps the newest packets, because a newer message of an agent replaces older ones.
@@ -100,6 +105,8 @@ struct Messenger::Contact {
   std::weak_ptr<Channel> accepted = {};
   TlsSocketPtr dialling = {};
   Steady::time_point next_dial = {};
+  Steady::time_point outage_since = {};
+  DialBackoff backoff{kRedialPause, kMaxRedialPause};
   Outbox waiting = {};  // Packets that wait for a channel.
   bool is_dropped = false;
 
@@ -149,6 +156,9 @@ void Messenger::send(HostId to, const std::string& message) {
     contact->waiting.push(encode_packet(PacketKind::Message, message));
   }
   if (!can_dial || contact->dialling || (channel && !channel->seems_stale())) return;
+  // A long pause must not delay the gateway's end. Agents repeat their messages, so a later one
+  // dials.
+  if (contact->next_dial - Steady::now() > kLastDialTimeout) return;
   contact->dialling = context_.make_socket();
   contact->dialling->deadline().set(kOpeningTimeout);
   spawn(context_.executor, dial(contact));
@@ -158,10 +168,11 @@ Async<> Messenger::dial(ContactPtr contact) {
   const TlsSocketPtr socket = contact->dialling;
   co_await pause_for(context_.executor, std::max(contact->next_dial - Steady::now(), Duration{}));
   const auto began = Steady::now();
-  contact->next_dial = began + kRedialPause;
+  if (began - contact->next_dial > kCalmAfter) contact->outage_since = began;
   const Proof wanted{.key = contact->peer.key, .token = {}};
   const Status connected = co_await socket->connect(contact->peer.address, wanted);
   contact->dialling = nullptr;
+  contact->next_dial = Steady::now() + contact->backoff.pause(began - contact->outage_since);
   if (!connected) {
     contact->waiting = Outbox();
     co_return;

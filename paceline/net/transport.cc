@@ -19,6 +19,7 @@
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/net/address.h"
+#include "paceline/net/backoff.h"
 #include "paceline/net/connection.h"
 #include "paceline/net/gateway.h"
 #include "paceline/net/socket_file.h"
@@ -90,7 +91,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
     Address address;
     std::optional<Address> gateway;  // Fallback if nobody listens at the address.
     std::uint64_t attempt = 0;       // Completions of other attempts are stale.
-    Duration pause{};                // Delay before the next attempt.
+    Clock::time_point outage_since = Clock::now();
     Clock::time_point linked_at{};
     asio::steady_timer timer;  // For the pause, or the deadline of the attempt.
     Local::socket local;
@@ -127,6 +128,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
 
   EventLoop& loop_;
   TransportOptions options_;
+  DialBackoff backoff_{options_.retry_first, options_.retry_last};
   Handlers handlers_;
   protocol::HandshakeIdentity identity_;
   AtomicCounters counters_;
@@ -205,7 +207,6 @@ Status Transport::Impl::connect(NodeId peer, const std::string& text) {
   dialer->address = std::move(*address);
   // The gateway's path is shorter than the peer's, so it is valid too.
   if (uses_folder) dialer->gateway = parse_address(gateway_address(options_.sockets)).value();
-  dialer->pause = options_.retry_first;
   dialer->attempt = ++last_id_;
   if (linked(peer)) return {};
   asio::post(io(), [self = shared_from_this(), peer, attempt = dialer->attempt] {
@@ -283,8 +284,9 @@ void Transport::Impl::dial_failed_on_loop(NodeId peer, Dialer& dialer, const Err
 void Transport::Impl::dial_later_on_loop(NodeId peer, Dialer& dialer) {
   stop_dialing(dialer);
   dialer.attempt = ++last_id_;
-  dialer.timer.expires_after(dialer.pause);
-  dialer.pause = std::min(2 * dialer.pause, options_.retry_last);
+  const auto missing = std::ranges::count_if(
+      peers_, [](const auto& each) { return each.second.dialer && !each.second.link; });
+  dialer.timer.expires_after(backoff_.pause(Clock::now() - dialer.outage_since, missing));
   dialer.timer.async_wait(
       [self = shared_from_this(), peer, attempt = dialer.attempt](const ErrorCode& cancelled) {
         if (!cancelled && self->dialer_of(peer, attempt) != nullptr) self->dial_on_loop(peer);
@@ -384,7 +386,7 @@ void Transport::Impl::link_lost_on_loop(NodeId peer, const Error& why) {
     Dialer& dialer = *entry.dialer;
     // A link that breaks at once does not reset the pause.
     const bool lasted = Clock::now() - dialer.linked_at >= options_.retry_last;
-    if (lasted) dialer.pause = options_.retry_first;
+    if (lasted) dialer.outage_since = Clock::now();
     dial_later_on_loop(peer, dialer);
   } else {
     peers_.erase(peer);

@@ -33,9 +33,9 @@ struct TransportOptions {
   Duration link_timeout = std::chrono::seconds(15);
   // Time limit for reaching the peer, and again for the proof of the secret.
   Duration handshake_timeout = std::chrono::seconds(5);
-  // The pause between two attempts to reach a peer doubles from retry_first up to retry_last.
+  // The pause between two attempts to reach a peer grows from retry_first up to retry_last.
   Duration retry_first = std::chrono::milliseconds(50);
-  Duration retry_last = std::chrono::milliseconds(250);
+  Duration retry_last = std::chrono::seconds(2);
   // Most accepted connections that are not yet authenticated. A further one closes the oldest, so
   // that a flood neither takes memory nor keeps a peer out.
   std::size_t max_unauthenticated = 256;
