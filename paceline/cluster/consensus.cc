@@ -1,6 +1,7 @@
 #include "paceline/cluster/consensus.h"
 
 #include <algorithm>
+#include <bit>
 #include <functional>
 
 #include "paceline/base/check.h"
@@ -13,6 +14,8 @@ constexpr std::size_t kFewestVoters = 3;  // Fewer voters would survive no loss.
 // Largest accepted jump of the term. Without a limit, one malicious message could raise the term to
 // the end of its range.
 constexpr std::uint64_t kMaxTermStep = 1U << 20U;
+constexpr std::size_t kMaxMeshHosts = 8;     // In a larger run, not all hosts may call each other.
+constexpr std::size_t kFirstCandidates = 3;  // One of them is usually the former leader.
 
 std::size_t count_voters(const ClusterMap& map) {
   return static_cast<std::size_t>(std::ranges::count_if(map.hosts, &Host::votes));
@@ -105,11 +108,26 @@ void Consensus::tick(Time now) {
   if (is_leader()) return send_heartbeats();
   heartbeat_ = now + options_.election_timeout / kHeartbeatsInTimeout;
   if (leader(now)) return;
-  for (const Host& host : latest_.hosts) {
-    const bool is_useful = host.id != self_ && (may_lead(self_) || may_lead(host.id));
-    if (is_useful) send(host.id, Seek{latest_.stamp});
-  }
+  seek_leader();
   if (state_ != State::Follower) ask_for_votes();
+}
+
+// A new leader dials each host that has an address. So in a large run such a host asks only the
+// former leader, and in a long outage one neighbour after the other, for a newer map. A host
+// without an address must open its own channel to each possible leader.
+void Consensus::seek_leader() {
+  const std::vector<Host>& hosts = latest_.hosts;
+  const Host* const self = latest_.find(self_);
+  const bool asks_all = hosts.size() <= kMaxMeshHosts || self->offer.address.empty();
+  const auto distance = (now_ - bound_since_) / (4 * options_.election_timeout);
+  const HostId neighbour =
+      hosts[static_cast<std::size_t>(self - hosts.data() + distance) % hosts.size()].id;
+  for (const Host& host : hosts) {
+    const bool is_useful = host.id != self_ && (may_lead(self_) || may_lead(host.id));
+    const bool is_asked =
+        asks_all || host.id == latest_.leader || host.id == neighbour || host.offer.address.empty();
+    if (is_useful && is_asked) send(host.id, Seek{latest_.stamp});
+  }
 }
 
 Time Consensus::next_tick() const {
@@ -118,6 +136,18 @@ Time Consensus::next_tick() const {
 
 void Consensus::delay_election(Duration least) {
   election_ = now_ + least + Duration{rng_.between(0, least.count() / 2)};
+  if (state_ == State::Follower) election_ += wait_for_turn();
+}
+
+// The candidates of a large run take turns by their ids, and each turn doubles their number. So the
+// wait grows only with the logarithm of the number of dead candidates.
+Duration Consensus::wait_for_turn() const {
+  if (latest_.hosts.size() <= kMaxMeshHosts) return {};
+  const auto earlier = std::ranges::count_if(latest_.hosts, [&](const Host& host) {
+    return host.id < self_ && should_vote(host) && may_lead(host.id);
+  });
+  const auto turn = std::bit_width(static_cast<std::size_t>(earlier) / kFirstCandidates);
+  return 2 * static_cast<int>(turn) * options_.election_timeout;
 }
 
 void Consensus::hear(Time now, HostId from) {
@@ -239,6 +269,9 @@ void Consensus::on(HostId from, const RequestVote& request) {
     voted_for_ = from;
     delay_election(options_.election_timeout / 3);
   }
+  // A later turn is needed only if no earlier candidate is alive and up to date.
+  if (is_granted && from < self_ && state_ == State::Follower)
+    election_ = std::max(election_, now_ + wait_for_turn());
   send(from, Vote{is_granted ? request.term : term_, request.is_pre_vote, is_granted});
 }
 

@@ -32,6 +32,10 @@ struct ConsensusOptions {
 // It also decides who votes: the trusted hosts that are active. A lost host keeps its vote while
 // the run has three voters or fewer. No vote is taken away unless most other voters answer.
 //
+// A message to a new peer costs a TLS handshake. If all hosts of a large run called each other when
+// the leader is late, these handshakes would keep any leader from being heard. So there a host
+// seeks the leader among few peers, and the candidates take turns.
+//
 // Invariants, once the map needs a majority:
 //   (1) each committed map follows from the one before;
 //   (2) at most one host has a lease at any time, if clocks differ in rate by less than a tenth.
@@ -110,6 +114,7 @@ class Consensus {
   bool yields_to(HostId rival, const Append& append);
   void overrule(HostId rival, std::uint64_t term);
   void wake(Time now);
+  void seek_leader();
   void campaign(State state);
   void ask_for_votes();
   void count_votes();
@@ -133,6 +138,7 @@ class Consensus {
   bool must_undo() const;
   const Host* needless_voter() const;
   void delay_election(Duration least);
+  Duration wait_for_turn() const;
 
   HostId self_;
   ConsensusOptions options_;

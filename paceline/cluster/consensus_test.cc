@@ -164,6 +164,29 @@ TEST(Consensus, TwoOfThreeElectALeaderWithinTwoTimeouts) {
   }
 }
 
+// Each pair of hosts that talk needs a TLS handshake.
+TEST(Consensus, ALargeRunElectsALeaderOverFewConnections) {
+  constexpr std::uint32_t kCount = 24;
+  Hosts hosts(kCount);
+  std::set<std::pair<HostId, HostId>> pairs;
+  hosts.passes = [&](HostId from, HostId to) {
+    pairs.insert(std::minmax(from, to));
+    return true;
+  };
+  for (const HostId id : {0U, 1U, 2U, 3U}) hosts.crash(id);
+  hosts.run(4 * kOptions.election_timeout);
+  EXPECT_EQ(hosts.leased().size(), 1U) << "the second turn has two living candidates";
+  EXPECT_LE(pairs.size(), 3 * kCount);
+
+  for (HostId id = 12; id < kCount; ++id) hosts.paused.insert(id);
+  hosts.run(40s);
+  EXPECT_EQ(hosts.leased(), Ids{});
+  hosts.paused = {};
+  hosts.run(4 * kOptions.election_timeout);
+  EXPECT_EQ(hosts.leased().size(), 1U);
+  EXPECT_LE(pairs.size(), 5 * kCount) << "without a majority, the later turns have not come";
+}
+
 TEST(Consensus, AHostThatChangesSidesMakesNoSecondLeader) {
   Hosts hosts(5);
   hosts.cut({0, 1, 2});
