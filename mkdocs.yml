@@ -88,6 +88,7 @@ nav:
       - Measurements:
           - explanation/speedup.md
           - explanation/learning.md
+          - explanation/scaling.md
           - explanation/reproduction.md
       - reference/references.md
   - Reference:

@@ -1,6 +1,7 @@
 """The parts of `make bench` that could publish a wrong result silently."""
 
 import importlib
+import json
 
 import pytest
 from conftest import ROOT
@@ -38,3 +39,9 @@ def test_the_first_table_of_the_readme_agrees_with_its_sources(load):
     table = load("front_page").table()
     assert "not run" not in table
     assert table in (ROOT / "README.md").read_text(), "run bench/front_page.py"
+
+
+def test_the_page_on_scaling_shows_the_saved_results(load):
+    scaling = load("system.scaling")
+    expected = scaling.table(json.loads(scaling.RESULTS.read_text())) if scaling.RESULTS.exists() else "has not run yet"
+    assert expected in (ROOT / scaling.PAGE).read_text(), "run bench/system/scaling.py --redraw"
