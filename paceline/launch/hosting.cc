@@ -204,6 +204,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .on_frame = on_frame,
        .on_history = [&](const report::Json& history) { monitor.restore(history); },
        .on_pause = [&](Duration time) { monitor.expect_silence(time); },
+       .is_watched = [&] { return monitor.is_watched(); },
        .on_invitation = on_invitation});
   monitor.close_folder();
   return result;

@@ -146,6 +146,7 @@ Response Monitor::answer(const Request& request) {
     return {405, is_action ? "This needs POST.\n" : "This needs GET.\n"};
   if (is_action) return act(path, request);
   if (path == "/") return {.body = page::live_html(), .type = "text/html; charset=utf-8"};
+  if (path == "/data" || path == "/metrics") is_watched_ = true;
   if (path == "/data") return {.body = data(request), .type = "application/json"};
   if (path != "/metrics") return {404, "There is no such page.\n"};
   const MutexLock lock(mutex_);

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <chrono>
 #include <cstdint>
 #include <memory>
@@ -67,6 +68,8 @@ class Monitor {
   report::Frame newest() PACELINE_EXCLUDES(mutex_);
   // Announces that the next frame comes `time` later, so that the run does not count as silent.
   void expect_silence(Duration time) PACELINE_EXCLUDES(mutex_);
+  // Somebody has asked for the dashboard's data or the metrics. Any thread may call this.
+  bool is_watched() const { return is_watched_; }
 
  private:
   using Steady = std::chrono::steady_clock;
@@ -79,6 +82,7 @@ class Monitor {
   std::optional<double> stale_seconds() const PACELINE_REQUIRES(mutex_);
 
   AccessRules rules_;  // Constant once the server runs.
+  std::atomic<bool> is_watched_ = false;
   Mutex mutex_;
   report::History history_ PACELINE_GUARDED_BY(mutex_);
   report::Frame newest_ PACELINE_GUARDED_BY(mutex_);  // Only the times.

@@ -106,7 +106,8 @@ void export_workers(const Json& status, Exposition& out) {
                      label_text("machine", machine.empty() ? text(worker, "host") : machine)));
   }
   out.family("workers", "Workers that are in the run now.");
-  if (field(status, "workers").is_array()) out.sample(static_cast<double>(workers.size()));
+  if (field(status, "workers").is_array())
+    out.sample(static_cast<double>(workers.size() + whole_number(status, "other_workers")));
   for (const ExportedField& exported : kWorkerFields) {
     out.family(exported.name, exported.help);
     for (const auto& [worker, labels] : workers)

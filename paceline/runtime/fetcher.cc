@@ -15,7 +15,8 @@ constexpr double kLongPollPauseSeconds = 0.025;
 constexpr Duration kStatsEvery = std::chrono::seconds(5);
 constexpr Duration kFetchTimeout = std::chrono::seconds(30);
 constexpr Duration kLastFetchTimeout = std::chrono::milliseconds(500);
-constexpr double kShareOfLink = 0.02;  // For the frames of all followers together.
+constexpr double kShareOfLink = 0.02;    // For the frames of all followers together.
+constexpr double kFetchesPerSecond = 8;  // For all unwatched hosts. Each costs a TLS handshake.
 constexpr double kLongestRestSeconds = 60;
 constexpr double kHandshakeBytes = 1500;
 constexpr std::uint64_t kLeastSpeedForHistory = 64'000;  // bytes a second
@@ -24,6 +25,18 @@ constexpr std::uint64_t kLeastSpeedForHistory = 64'000;  // bytes a second
 std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Offer& other) {
   const auto [low, high] = std::minmax(one.bytes_per_second, other.bytes_per_second);
   return low > 0 ? low : high;
+}
+
+// The first hosts are the likely next leaders, and the main script logs the run to its trackers.
+std::optional<Ranks> ranks_to_fetch(const core::agent::ClusterMap& map,
+                                    const core::agent::Host& self) {
+  constexpr std::ptrdiff_t kHostsWithAllWorkers = 8;
+  const auto earlier = std::ranges::count_if(map.hosts, [&](const core::agent::Host& host) {
+    return host.id < self.id && host.presence == core::agent::Presence::Active;
+  });
+  const Ranks own{self.first_worker, self.offer.workers};
+  if (earlier < kHostsWithAllWorkers || own.has(map.main_worker)) return std::nullopt;
+  return own;
 }
 
 }  // namespace
@@ -42,7 +55,7 @@ void Fetcher::see(const View& view, const report::Frame& known) {
     // Each host that may lead needs the statistics. Of two hosts, that includes one behind NAT.
     source = {view.address_of(leader->id), leader->offer.key,
               self->is_trusted && (self->votes || !self->offer.address.empty()),
-              speed_between(self->offer, leader->offer)};
+              speed_between(self->offer, leader->offer), ranks_to_fetch(*view.map, *self)};
     followers_ = static_cast<double>(view.map->hosts.size() - 1);
   }
   std::stop_source former;
@@ -60,6 +73,10 @@ void Fetcher::refresh() {
   const MutexLock lock(mutex_);
   is_wanted_ = true;
   changed_.notify_all();
+}
+
+void Fetcher::watch_all_workers() {
+  if (!is_watched_.exchange(true)) refresh();
 }
 
 void Fetcher::finish() {
@@ -100,13 +117,18 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   if (source.address.empty()) return std::chrono::hours(1);
   const net::Credentials credentials{.identity = identity_, .peer_key = source.key};
   const std::uint64_t speed = source.bytes_per_second;
-  // Without the history, the curves begin later.
-  if (std::exchange(needs_.history, false) && (speed == 0 || speed >= kLeastSpeedForHistory)) {
+  const std::optional<Ranks> only = is_watched_ ? std::nullopt : source.only;
+  // Without the history, the curves begin later. It has all workers.
+  if (!only && std::exchange(needs_.history, false) &&
+      (speed == 0 || speed >= kLeastSpeedForHistory)) {
     auto history = ask_host(source.address, credentials, AskHistory{}, timeout, stop);
-    if (history && !history->contains("redirect")) on_news_({.history = std::move(*history)});
+    if (history && !history->contains("redirect")) {
+      on_news_({.history = std::move(*history)});
+      reader = FrameReader();  // The history may end before the frames that it replaces.
+    }
   }
   const auto asked = std::chrono::steady_clock::now();
-  const AskFrames request{reader.question(speed), source.wants_stats && asked >= stats_due_,
+  const AskFrames request{reader.question(speed, only), source.wants_stats && asked >= stats_due_,
                           needs_.batching};
   const auto answer = ask_host(source.address, credentials, request, timeout, stop);
   if (!answer) return kFetchEvery;
@@ -124,7 +146,8 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
                       : std::max(kFetchEvery, from_seconds(rest));
   // A long poll spends most of its time waiting, and not on the link.
   const Duration on_link = request.awaits_batching ? from_seconds(busy) : took;
-  const Duration pause = std::max({least, read.pause, 4 * on_link});
+  const Duration turn = from_seconds(only && !needs_.batching ? followers_ / kFetchesPerSecond : 0);
+  const Duration pause = std::max({least, read.pause, 4 * on_link, turn});
   News news{.frames = std::move(read.frames), .delay = std::max(pause - kFetchEvery, Duration{})};
   if (auto stats = parse_stats(report::text(*answer, "stats"))) {
     // Before the training, the next leader must know each choice that the coordinator makes.

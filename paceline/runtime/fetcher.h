@@ -17,6 +17,9 @@ namespace paceline::runtime {
 
 // A Fetcher gets the frames and statistics of whichever other host leads. So this host can show the
 // run, and can go on with its counters if it leads next. It works on a thread of its own.
+//
+// If each host read about each worker, the cost would be quadratic. So most hosts of a large run
+// get only the run's totals and their own workers, until somebody watches the run there.
 class Fetcher {
  public:
   struct News {
@@ -36,6 +39,7 @@ class Fetcher {
   // `known` is the newest frame that this host has.
   void see(const View& view, const report::Frame& known) PACELINE_EXCLUDES(mutex_);
   void refresh() PACELINE_EXCLUDES(mutex_);  // Ends the pause, which is long on a slow link.
+  void watch_all_workers() PACELINE_EXCLUDES(mutex_);
   // Asks once more, briefly, for the run's last frame. It waits for the answer.
   void finish();
 
@@ -45,6 +49,7 @@ class Fetcher {
     std::string key;
     bool wants_stats = false;
     std::uint64_t bytes_per_second = 0;  // Speed of the link. 0: unknown.
+    std::optional<Ranks> only = {};      // Null for all workers.
     bool operator==(const Source&) const = default;
   };
 
@@ -58,6 +63,7 @@ class Fetcher {
   std::chrono::steady_clock::time_point stats_due_;
   std::atomic<double> followers_ = 1;  // They share the leader's link.
   std::atomic<bool> is_wanted_ = false;
+  std::atomic<bool> is_watched_ = false;
   Mutex mutex_;
   Condition changed_;
   Source source_ PACELINE_GUARDED_BY(mutex_);

@@ -1,6 +1,7 @@
 #include "paceline/runtime/frame_log.h"
 
 #include <algorithm>
+#include <iterator>
 
 namespace paceline::runtime {
 namespace {
@@ -49,7 +50,50 @@ ItemRoom room_for(std::uint64_t bytes_per_second) {
       std::clamp<std::size_t>(bytes_per_second / 20 / kBytesPerItem, kFewestItems, kItemsInAnswer)};
 }
 
+// Leaves out all that grows with the run. The reader is a host, so its map has the list of hosts.
+report::Frame narrowed(const report::Frame& whole, const Ranks& ranks) {
+  report::Frame part{.began = whole.began,
+                     .seconds = whole.seconds,
+                     .points = whole.points,
+                     .barriers = whole.barriers};
+  const auto is_wanted = [&](const auto& item) { return ranks.has(item.worker); };
+  std::ranges::copy_if(whole.spans, std::back_inserter(part.spans), is_wanted);
+  std::ranges::copy_if(whole.left_out, std::back_inserter(part.left_out), is_wanted);
+  if (!whole.status.is_object()) return part;
+  for (const auto& [key, value] : whole.status.get_ref<const report::Json::object_t&>())
+    part.status[key] = key == "workers" || key == "hosts" ? report::Json::array() : value;
+  std::size_t others = 0;
+  for (const report::Json& worker : report::list(whole.status, "workers")) {
+    if (ranks.has(report::whole_number(worker, "rank"))) {
+      part.status["workers"].push_back(worker);
+    } else if (report::text(worker, "state") != "out") {
+      ++others;
+    }
+  }
+  part.status["other_workers"] = others;
+  return part;
+}
+
 }  // namespace
+
+std::vector<report::Frame> merge_frames(std::vector<report::Frame> frames) {
+  std::vector<report::Frame> merged;
+  for (report::Frame& frame : frames) {
+    if (merged.empty() || merged.back().began != frame.began ||
+        merged.back().seconds > frame.seconds) {
+      merged.push_back(std::move(frame));
+      continue;
+    }
+    report::Frame& last = merged.back();
+    last.seconds = frame.seconds;
+    last.status = std::move(frame.status);
+    std::ranges::move(frame.points, std::back_inserter(last.points));
+    std::ranges::move(frame.spans, std::back_inserter(last.spans));
+    std::ranges::move(frame.barriers, std::back_inserter(last.barriers));
+    std::ranges::move(frame.left_out, std::back_inserter(last.left_out));
+  }
+  return merged;
+}
 
 bool lacks_batching(const report::Json& status) {
   return report::text(status, "phase") == "starting" && report::field(status, "batching").is_null();
@@ -70,13 +114,16 @@ report::Json FrameLog::answer(const report::Json& question,
   const std::size_t missing = std::min(count_ - std::min(known, count_), frames_.size());
   std::vector<report::Json> frames;
   ItemRoom room = room_for(report::whole_number(question, "bytes_per_second"));
+  const report::Json& only = report::field(question, "only");
+  const Ranks ranks{report::whole_number(only, "first"), report::whole_number(only, "count")};
   std::size_t workers = 0;
   for (std::size_t age = 0; age < missing; ++age) {
-    const report::Frame& whole = frames_[frames_.size() - 1 - age];
-    report::Frame part = room.take(whole);
+    const report::Frame& logged = frames_[frames_.size() - 1 - age];
+    report::Frame wanted = only.is_object() ? narrowed(logged, ranks) : logged;
+    report::Frame part = room.take(wanted);
     if (age > 0 && part.points.empty() && part.spans.empty() && part.barriers.empty()) continue;
-    part.status = whole.status;
-    workers += report::list(whole.status, "workers").size();
+    part.status = std::move(wanted.status);
+    workers += report::list(part.status, "workers").size();
     frames.push_back(report::to_json(part));
   }
   std::ranges::reverse(frames);
@@ -86,6 +133,13 @@ report::Json FrameLog::answer(const report::Json& question,
                kLongestPauseSeconds);
   busy_until_ = now + from_seconds(pause);
   return {{"log", id_}, {"count", count_}, {"pause", pause}, {"frames", std::move(frames)}};
+}
+
+report::Json FrameReader::question(std::uint64_t bytes_per_second,
+                                   std::optional<Ranks> only) const {
+  report::Json json = {{"log", log_}, {"count", count_}, {"bytes_per_second", bytes_per_second}};
+  if (only) json["only"] = {{"first", only->first}, {"count", only->count}};
+  return json;
 }
 
 FrameReader::News FrameReader::read(const report::Json& answer) {

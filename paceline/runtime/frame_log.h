@@ -3,6 +3,7 @@
 #include <chrono>
 #include <cstdint>
 #include <deque>
+#include <optional>
 #include <utility>
 #include <vector>
 
@@ -15,6 +16,18 @@ namespace paceline::runtime {
 
 // The scripts of other hosts cannot enroll until the status has the batching of the first script.
 bool lacks_batching(const report::Json& status);
+
+// Joins neighbouring frames of one clock into one, with the newest status. A host that gets many
+// frames at once then reads one status, and not one for each frame.
+std::vector<report::Frame> merge_frames(std::vector<report::Frame> frames);
+
+// The workers of one host.
+struct Ranks {
+  std::uint64_t first = 0;
+  std::uint64_t count = 0;
+  bool has(std::uint64_t rank) const { return rank >= first && rank - first < count; }
+  bool operator==(const Ranks&) const = default;
+};
 
 // A FrameLog keeps the frames of the last minute. An answer has a bounded size, and tells the
 // reader how long to pause. Thus many readers together take no more of the network than a few.
@@ -40,9 +53,8 @@ class FrameReader {
   explicit FrameReader(report::Frame known = {}) : known_(std::move(known)) {}
 
   // Over a slow link the answer has only the newest items. A speed of 0 means no limit.
-  report::Json question(std::uint64_t bytes_per_second = 0) const {
-    return {{"log", log_}, {"count", count_}, {"bytes_per_second", bytes_per_second}};
-  }
+  // With `only`, the answer describes these workers, and just counts the others.
+  report::Json question(std::uint64_t bytes_per_second = 0, std::optional<Ranks> only = {}) const;
   struct News {
     std::vector<report::Frame> frames;  // Each has the status that was known at its time.
     Duration pause{};

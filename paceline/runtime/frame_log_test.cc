@@ -58,5 +58,27 @@ TEST(FrameLog, AnAnswerIsBoundedAndManyReadersPauseLonger) {
   EXPECT_LT(log.answer(FrameReader().question(9000), {}).dump().size(), 4000U) << "a slow link";
 }
 
+TEST(FrameLog, AHostOfALargeRunReadsOneStatusWithItsOwnWorkers) {
+  FrameLog log(7);
+  for (const double seconds : {1, 2, 3}) {
+    report::Frame frame = frame_at(seconds);
+    for (std::uint32_t rank = 0; rank < 128; ++rank) {
+      frame.status["workers"].push_back({{"rank", rank}, {"state", rank == 0 ? "out" : "waiting"}});
+      frame.spans.push_back({.worker = rank, .begin = seconds - 1, .end = seconds});
+    }
+    log.add(frame);
+  }
+  FrameReader reader;
+  const report::Json answer = log.answer(reader.question(0, Ranks{40, 2}), {});
+  const std::vector<report::Frame> frames = merge_frames(reader.read(answer).frames);
+  ASSERT_EQ(frames.size(), 1U);
+  EXPECT_EQ(frames[0].seconds, 3);
+  EXPECT_EQ(frames[0].points.size(), 3U);
+  EXPECT_EQ(frames[0].spans.size(), 6U);
+  ASSERT_EQ(frames[0].status["workers"].size(), 2U);
+  EXPECT_EQ(frames[0].status["workers"][0]["rank"], 40);
+  EXPECT_EQ(frames[0].status["other_workers"], 125);
+}
+
 }  // namespace frame_log_test
 }  // namespace paceline::runtime

@@ -116,6 +116,7 @@ class Host {
   void take(std::shared_ptr<const core::RunStats> stats);
   void show(report::Frame frame);
   void follow_the_map();
+  void write_map();
   Status write_access();
   void keep_house();
 
@@ -150,6 +151,8 @@ class Host {
   std::string listed_;                 // Content of processes.json.
   Duration slept_ = os::time_slept();  // As far as the agent knows.
   Time looked_around_{};
+  bool is_map_written_ = true;
+  Time map_due_{};  // Earliest time to write map.json again.
   Time signalled_ = -kSameSignal;
   std::optional<agent::Exit> exit_;
   RequestHandler handler_;
@@ -216,6 +219,7 @@ HostResult Host::run() {
   fetcher_.see(view_, progress_.frame);
   feed(agent::Tick{});
   while (!exit_) turn();
+  write_map();
   end_children();
   return result();
 }
@@ -301,16 +305,18 @@ void Host::take(Fetcher::News news) {
   if (news.stats)
     take(std::make_shared<const core::RunStats>(in_own_time(std::move(*news.stats), now())));
   const report::Frame known{progress_.frame.began, progress_.frame.seconds};
+  std::vector<report::Frame> fresh;
   for (report::Frame& frame : news.frames) {
     // The history has the curves up to its newest frame.
     const bool is_old =
         frame.began == known.began ? frame.seconds <= known.seconds : frame.began == 0;
     if (known.began == 0 || !is_old) {
-      show(std::move(frame));
+      fresh.push_back(std::move(frame));
     } else if (&frame == &news.frames.back()) {  // A new leader's clock may be behind.
-      show({frame.began, frame.seconds, std::move(frame.status)});
+      fresh.push_back({frame.began, frame.seconds, std::move(frame.status)});
     }
   }
+  for (report::Frame& frame : merge_frames(std::move(fresh))) show(std::move(frame));
   if (!news.frames.empty() && options_.on_pause) options_.on_pause(news.delay);
 }
 
@@ -342,7 +348,8 @@ void Host::follow_the_map() {
   if (!is_new) return;
   const agent::ClusterMap& map = *view_.map;
   fetcher_.see(view_, progress_.frame);
-  files_.write_soon("map.json", report::json_line(view_.map_json()) + "\n");
+  is_map_written_ = false;
+  write_map();
   if (const auto coordinator = children_.find(kCoordinator);
       coordinator && map.hosts != before.map->hosts) {
     children_.tell(*coordinator, view_.names());
@@ -351,6 +358,16 @@ void Host::follow_the_map() {
   const bool has_new_token = map.token != before.map->token;
   if (has_new_token || map.leader != before.map->leader) (void)write_access();
   if (has_new_token && (membership_.owner || view_.leads())) (void)announce();
+}
+
+// Each join changes the map twice, and each host would write all versions of it. So a large run
+// leaves a pause between two writes.
+void Host::write_map() {
+  constexpr std::size_t kHostsPerSecondOfPause = 16;
+  if (is_map_written_ || (now() < map_due_ && !exit_)) return;
+  files_.write_soon("map.json", report::json_line(view_.map_json()) + "\n");
+  is_map_written_ = true;
+  map_due_ = now() + std::chrono::seconds(view_.map->hosts.size() / kHostsPerSecondOfPause);
 }
 
 // Commands on a host without a port go to the leader.
@@ -376,6 +393,8 @@ Status Host::announce() {
 
 void Host::keep_house() {
   follow_the_map();
+  write_map();
+  if (options_.is_watched && options_.is_watched()) fetcher_.watch_all_workers();
   const Time before = std::exchange(looked_around_, now());
   if (options_.supervisor != 0 && os::parent_process() != options_.supervisor && !exit_) {
     // A coordinator that sees its input close ends the run, and the other hosts should go on.

@@ -52,6 +52,8 @@ struct HostOptions {
   std::function<void(const report::Json&)> on_history = {};
   // Gets the extra delay of a follower's next frame, which spares a slow link.
   std::function<void(Duration)> on_pause = {};
+  // Says whether somebody has opened the dashboard or the metrics of this host.
+  std::function<bool()> is_watched = {};
   // The first host calls it once its port is open. The leader and the first host call it again
   // after the token has changed. The most likely address comes first. If the port is open on all
   // network cards, the last address is the loopback. An error of the first call ends the run.

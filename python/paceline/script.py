@@ -515,7 +515,8 @@ def size() -> int:
         return 1
     if time.monotonic() > _script.size_time + 1:
         with contextlib.suppress(Unavailable):
-            _script.size = sum(worker["state"] != "out" for worker in status()["workers"])
+            known = status()
+            _script.size = sum(worker["state"] != "out" for worker in known["workers"]) + known.get("other_workers", 0)
         _script.size_time = time.monotonic()
     return _script.size or environment.settings.size  # The status counts no worker before training begins.
 

@@ -86,8 +86,10 @@ void EventLog::compare(const Json& before, const Json& status, double now, doubl
   if (is_starting(status) && (phase_before == "training" || phase_before == "waiting"))
     add_coordinator(last_seconds_);
   // It is no news that workers are there at the first step, and that they go at the end.
+  const bool list_grows = number(before, "other_workers") && !number(status, "other_workers");
   if (!is_starting(status))
-    compare_workers(status, now, last_seconds_ > 0 && phase != "finishing" && phase != "done");
+    compare_workers(status, now,
+                    last_seconds_ > 0 && !list_grows && phase != "finishing" && phase != "done");
   last_seconds_ = now;
 
   if (std::string choice = choice_key(status); !choice.empty() && choice != choice_) {

@@ -126,8 +126,11 @@ void Observer::on_output(Time now, const core::Output& output) {
 void Observer::add_workers(Time now, const core::RunStats& stats) {
   while (workers_.size() < stats.workers.size()) {
     const Json& before = list(options_.before.status, "workers");
-    workers_.emplace_back(to_seconds(now),
-                          workers_.size() < before.size() ? before[workers_.size()] : Json());
+    // In a large run, this host may have known only its own workers.
+    const auto known = std::find_if(before.begin(), before.end(), [&](const Json& worker) {
+      return field(worker, "rank") == workers_.size();
+    });
+    workers_.emplace_back(to_seconds(now), known != before.end() ? *known : Json());
   }
 }
 
