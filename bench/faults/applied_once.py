@@ -2,8 +2,7 @@
 """Is each sample applied exactly once, whoever is killed?
 
 A PyTorch script trains a model that counts: sample i lowers parameter i by 1, and an update of k pushes lowers it by 1/k. So the
-servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL); the last
-complete copy of a shard is spared.
+servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL).
 
     bench/faults/applied_once.py
     bench/faults/applied_once.py --sync asp ssp:3 --kills 100
@@ -20,10 +19,10 @@ import tempfile
 import time
 
 import safetensors.numpy
-from soak import is_last_copy, words_of
+from soak import words_of
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-_ROLES = ["worker", "coordinator", "server", "backup"]
+_ROLES = ["worker", "coordinator", "server"]
 _EVERY = 2  # seconds between two kills
 _FLOOR = 0.02  # seconds of a step
 _WORKERS = 4
@@ -48,7 +47,7 @@ def count(samples):
 def run_under_fire(args, policy, base):
     """Returns how far each sample has moved its parameter (float32 [samples]), and the kills."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
-    settings = {"run.dir": base, "cluster.backups": 1, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update"}
+    settings = {"run.dir": base, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update"}
     command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy,
                "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]
     errors = base / "errors"
@@ -63,7 +62,7 @@ def run_under_fire(args, policy, base):
             continue  # it has not begun
         processes = json.loads((folder / "processes.json").read_text())["processes"]
         role = _ROLES[kills.total() % len(_ROLES)]
-        victims = [process for process in processes if process["role"] == role and not is_last_copy(process, processes)]
+        victims = [process for process in processes if process["role"] == role]
         if victims:
             os.kill(victims[kills.total() // len(_ROLES) % len(victims)]["pid"], 9)
             kills[role] += 1

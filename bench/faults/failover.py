@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How long does a run stand still when a process dies?
 
-Trains a small MLP under bsp with `paceline train`: four workers, steps of 50 ms, a backup for each server. Kills
+Trains a small MLP under bsp with `paceline train`: four workers, steps of 50 ms, a checkpoint every second. Kills
 (SIGKILL) a worker, a server and the coordinator in turn, each several times. Prints for each role the median and the
 longest time from the kill to the next update, and whether the model has the same bits as one that was trained in peace.
 
@@ -22,7 +22,7 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 _STEP = 0.05  # seconds
 _EVERY = 5  # seconds between two kills: all are back, and have trained for a while
-_LIMITS = {"worker": 0.25, "server": 1, "coordinator": 3}  # seconds, the median; the coordinator is started again after 1 s
+_LIMITS = {"worker": 0.25, "server": 3, "coordinator": 3}  # seconds, the median; a coordinator is started again after 1 s
 
 
 def updates(folder):
@@ -61,7 +61,7 @@ def main():
     kills = {role: [] for role in _LIMITS}
     with tempfile.TemporaryDirectory() as base:
         base = pathlib.Path(base)
-        run = start(args, settings | {"cluster.backups": 1, "cluster.restarts": 100_000, "cluster.step_floor_ms": [1000 * _STEP] * 4},
+        run = start(args, settings | {"run.checkpoint_every": 1, "cluster.restarts": 100_000, "cluster.step_floor_ms": [1000 * _STEP] * 4},
                     base / "disturbed")
         folder = base / "disturbed/latest"
         while not (folder / "metrics.jsonl").exists() or len(updates(folder)) < 20:

@@ -49,10 +49,9 @@ data.name = "synthetic"
 train = { samples = 1_000_000_000, evaluate = false }
 optimizer.lr = 0.01
 run.checkpoint_every = 10
-cluster = { workers = 1, step_floor_ms = [250], backups = 1, restarts = 1000 }
+cluster = { workers = 1, step_floor_ms = [250], restarts = 1000 }
 """
-# A backup that becomes a server keeps its command line.
-ROLES = {"train": "host", "join": "host", "coordinator": "coordinator", "server": "server", "backup": "server"}
+ROLES = {"train": "host", "join": "host", "coordinator": "coordinator", "server": "server"}
 
 
 class Run:
@@ -186,14 +185,13 @@ def soak(base, args):
         run = Run(hosts, base, SOAK_RUN, [], floors=[250] * 5)
 
         def await_all():
-            """Waits until five hosts vote and train, and each shard has a backup again."""
+            """Waits until five hosts vote and train."""
             def is_whole():
                 leader = run.leader()
                 status = {} if leader is None else run.status(leader)
                 active = [host for host in status.get("hosts", []) if host["presence"] == "active" and host["votes"]]
-                shards, backups = (sum(len(host[name]) for host in active) for name in ("shards", "backups"))
                 time.sleep(1)  # Each look starts two programs.
-                return len(active) == 5 and shards == backups and status["phase"] == "training" and status["steps_per_second"]
+                return len(active) == 5 and status["phase"] == "training" and status["steps_per_second"]
 
             since = time.monotonic()
             live.wait_until(is_whole, "five hosts that train")

@@ -2,7 +2,7 @@
 """Does a run survive when its processes are killed again and again?
 
 Trains a small MLP with `paceline train`, and kills a random process of any role (SIGKILL) every few seconds:
-workers, servers, their backups, the evaluator and the coordinator. The last complete copy of a shard is spared.
+workers, servers, the evaluator and the coordinator.
 With --hosts a PyTorch script trains on several hosts, which are network namespaces (needs root).
 Prints the longest times without progress and who was killed then, the samples that were trained again, and how the memory has grown.
 
@@ -42,14 +42,6 @@ def megabytes(pid):
     except (OSError, IndexError):
         return 0
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
-
-
-def is_last_copy(process, processes):
-    """`processes` must be alive. A server hears of its backup's death only a moment later."""
-    if process["role"] not in ("server", "backup"):
-        return False
-    copies = [other for other in processes if other["role"] in ("server", "backup") and other["rank"] == process["rank"]]
-    return len(copies) < 2 or not process.get("is_replicated", True)
 
 
 class Watch:
@@ -168,7 +160,7 @@ def main():
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the run ends with this script
     chance = random.Random(args.seed)
-    settings = {"run.checkpoint_every": 5, "cluster.backups": 1, "cluster.restarts": 100_000}
+    settings = {"run.checkpoint_every": 5, "cluster.restarts": 100_000}
     kills = []  # role, and when
     with contextlib.nullcontext(args.keep.resolve()) if args.keep else tempfile.TemporaryDirectory() as base:
         started = (HostsRun if args.hosts > 1 else HereRun)(args, settings, pathlib.Path(base))
@@ -191,7 +183,7 @@ def main():
                 listed = json.loads((folder / "processes.json").read_text())["processes"] + started.others()
                 processes = [process for process in listed if megabytes(process["pid"])]  # the list may be older than a death
                 memory.append(megabytes(run.pid) + sum(megabytes(process["pid"]) for process in processes))
-                victims = [process for process in processes if process["role"] not in args.spare and not is_last_copy(process, processes)]
+                victims = [process for process in processes if process["role"] not in args.spare]
                 with contextlib.suppress(IndexError, ProcessLookupError):  # they are being started again
                     victim = chance.choice(victims)
                     os.kill(victim["pid"], signal.SIGKILL)

@@ -441,6 +441,34 @@ TEST(AgentTest, MoreHostsGetShardsOnRequestByWayOfACheckpoint) {
   EXPECT_THAT(rig.map(0).shards, ElementsAre(0, 1, 2));
 }
 
+TEST(AgentTest, ARunAdvisesMoreServerHostsOnlyIfTheMastersLinkIsItsLimit) {
+  // Six workers on other hosts push and pull `bytes` each second, and compute for `busy`.
+  const auto screen_after = [](std::uint64_t bytes, Duration busy) {
+    Rig rig = training(1);
+    for (const char* const name : {"1", "2", "3"}) {
+      Offer offer = Rig::offer(name);
+      offer.bytes_per_second = 600;
+      rig.join(0, offer);
+    }
+    rig.stats.model.max_shards = 100;
+    rig.stats.workers.resize(8);
+    for (int second = 0; second < 60; ++second) {
+      for (WorkerStats& each : rig.stats.workers) {
+        each.pushed_bytes += bytes;
+        each.busy += busy;
+      }
+      rig.stats.bytes.pulled = rig.stats.bytes.pushed += 8 * bytes;
+      rig.run(1s);
+    }
+    return rig.hosts[0].screen;
+  };
+  const auto is_silent = testing::Not(HasSubstr("server_hosts"));
+  EXPECT_THAT(screen_after(90, 400ms), HasSubstr("--set cluster.server_hosts=3"));
+  EXPECT_THAT(screen_after(90, 900ms), is_silent) << "the workers hardly wait";
+  EXPECT_THAT(screen_after(10, 400ms), is_silent) << "they wait for something else";
+  EXPECT_THAT(screen_after(280, 400ms), is_silent) << "their own links are the limit";
+}
+
 TEST(AgentTest, RestartedAgentsDoNotUseUpTheRanks) {
   Rig rig = training(3);
   for (int i = 0; i < 4; ++i) {

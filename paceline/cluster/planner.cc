@@ -163,6 +163,7 @@ void Planner::plan_shards(ClusterMap& map) {
   }
   if (loss || map.stopping) return;
   if (stats() != nullptr && stats()->phase > Phase::Training) return;
+  link_advice_.advance(map, stats());
   plan_move(map);
 }
 

@@ -6,6 +6,7 @@
 #include "paceline/cluster/checkpoint_search.h"
 #include "paceline/cluster/coordinator_keeper.h"
 #include "paceline/cluster/early_checkpoints.h"
+#include "paceline/cluster/link_advice.h"
 #include "paceline/cluster/reports.h"
 #include "paceline/cluster/restarts.h"
 #include "paceline/cluster/shard_planner.h"
@@ -60,6 +61,7 @@ class Planner {
   CoordinatorKeeper coordinator_;
   CheckpointSearch checkpoints_{parts_, reports_};
   EarlyCheckpoints early_checkpoints_{parts_};
+  LinkAdvice link_advice_{parts_};
   Restarts restarts_;  // Losses of the coordinator and of this host's shards.
   bool begins_the_run_;
   bool has_taken_over_ = false;

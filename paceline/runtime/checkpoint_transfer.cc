@@ -7,7 +7,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
-#include "paceline/os/self.h"
+#include "paceline/os/machine.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {

@@ -70,6 +70,11 @@ TEST(Hosts, KeepEveryPromiseUnderFaults) {
   EXPECT_GT(complete, 93U);
 }
 
+// The first seeds of `paceline-swarm --freezes`.
+TEST(Hosts, ThatFreezeStopNoStepOfACode) {
+  for (std::uint64_t seed = 1; seed <= 6; ++seed) run_well(draw_freezes(seed));
+}
+
 // Each host has one worker. Together they make a step in about half a second.
 lockstep::Setup script_on(std::uint32_t hosts, std::uint64_t steps) {
   lockstep::Setup setup{.run = {.forces_sharing = true},
@@ -135,6 +140,17 @@ TEST(ThreeHosts, ApplyTheNextUpdateWithinEightSecondsWhenTheFirstIsSwitchedOff) 
     EXPECT_GT(next, seconds(12));
     EXPECT_LT(next, seconds(18)) << "seed " << seed;
   }
+}
+
+TEST(FiveHosts, GetNoMoreShardsThanALowRankCodeHasTensors) {
+  TestScenario scenario = model_on(5);
+  scenario.agent.server_hosts = scenario.agent.min_machines = scenario.run.quorum.machines = 5;
+  scenario.run.code = "lowrank(frc:s=1)";
+  scenario.run.samples = 64;
+  scenario.tensors = {{4, 3}, {3, 4}};
+  const SimResult result = run_well(scenario);
+  EXPECT_EQ(result.stats.server_silence.size(), 2U);
+  EXPECT_THAT(result.stats.failures, IsEmpty());
 }
 
 // Each side once has three of the five hosts.

@@ -43,7 +43,7 @@ def test_a_killed_worker_is_started_again_and_one_that_is_told_to_leave_is_not(t
     assert run.summary()["leases_lost"] == int(number == signal.SIGKILL)
 
 
-@pytest.mark.parametrize("role, sentence", [("coordinator", "another one takes over")])
+@pytest.mark.parametrize("role, sentence", [("coordinator", "another one takes over"), ("server", "goes on from the newest model")])
 def test_a_death_changes_no_bit(train, role, sentence):
     whole = train("bsp", **QUICK, optimizer__momentum=0.9).finish()
     run = train("bsp", **HELD, optimizer__momentum=0.9)
@@ -54,52 +54,16 @@ def test_a_death_changes_no_bit(train, role, sentence):
     assert sentence in run.errors()
     assert summary["param_sha256"] == whole["param_sha256"]
     assert [failure["role"] for failure in summary["failures"]] == [role]
-    assert summary["ledger"]["again"]["server"] == summary["ledger"]["lost"] == 0
-    assert run.left_over() == []
-
-
-def test_a_backup_takes_its_servers_place_with_the_same_bits(train):
-    settings = {**HELD, "optimizer__momentum": 0.9}
-    whole = train("bsp", **settings).finish()
-    run = train("bsp", **settings, cluster__backups=1)
-    for death in range(4):
-        run.wait_for_pushes(20 * (death + 1))
-        shard = death % 2
-        wait_for("a whole backup", lambda: run.listed("server", shard)["is_replicated"])
-        os.kill(killed := run.pid("server", shard), signal.SIGKILL)
-        wait_for("it to take over", lambda: run.errors().count("takes its place") > death)
-        wait_for("the new list of processes", lambda: run.has_replaced(killed, "server", shard))
-    wait_for("a whole backup", lambda: run.listed("server", 0)["is_replicated"])
-    os.kill(run.pid("backup", 0), signal.SIGKILL)
-    summary = run.finish()
-    assert summary["param_sha256"] == whole["param_sha256"]
-    assert [failure["role"] for failure in summary["failures"]] == 4 * ["server"]
-    assert summary["ledger"]["again"]["server"] == summary["ledger"]["lost"] == 0
+    assert summary["ledger"]["lost"] == 0 and (summary["ledger"]["again"]["server"] > 0) == (role == "server")
     assert run.left_over() == []
 
 
 @pytest.mark.full
-def test_a_server_that_is_told_to_leave_hands_its_shard_over(train):
-    """It has no backup until then."""
-    whole = train("bsp", **QUICK, optimizer__momentum=0.9).finish()
-    run = train("bsp", **HELD, optimizer__momentum=0.9)
-    run.wait_for_pushes(10)
-    os.kill(run.pid("server", 1), signal.SIGTERM)
-    wait_for("the handover", lambda: "takes its place" in run.errors())
-    summary = run.finish()
-    assert "server 1 has left: it was told to leave; its backup takes its place" in run.errors()
-    assert summary["param_sha256"] == whole["param_sha256"]
-    assert summary["ledger"]["again"]["server"] == 0
-    assert run.left_over() == []
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("role, patience", [("server", "cluster__lost_after"), ("coordinator", "cluster__server_timeout")])
-def test_a_frozen_process_is_replaced(train, role, patience):
+@pytest.mark.parametrize("role", ["server", "coordinator"])
+def test_a_frozen_process_is_replaced(train, role):
     """As one that waits for a disk that does not answer."""
-    run = train("bsp", **HELD, cluster__backups=1, **{patience: 4})
+    run = train("bsp", **HELD, cluster__server_timeout=4)
     run.wait_for_pushes(20)
-    wait_for("a whole backup", lambda: run.listed("server")["is_replicated"])
     os.kill(run.pid(role), signal.SIGSTOP)
     summary = run.finish()
     assert summary["samples"] == 1920 and summary["ledger"]["lost"] == 0

@@ -124,14 +124,16 @@ def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, 
 
 
 @pytest.mark.full
-def test_a_run_fails_if_the_main_machine_is_lost_before_its_script_has_saved(hosts, tmp_path):
+@pytest.mark.parametrize("mode", [SPLIT, [*POLICY, "--set=run.checkpoint_every=0"]], ids=["split", "policy"])
+def test_a_run_fails_if_the_main_machine_is_lost_before_its_script_has_saved(hosts, tmp_path, mode):
     script = SCRIPT.replace("epochs(epochs)", "epochs(1)").partition("paceline.save(")[0] + ENDLESS_EVALUATION
-    run = OpenRun(hosts, tmp_path, *SPLIT, "--min-machines", 2, script=script, floor=1)
+    run = OpenRun(hosts, tmp_path, *mode, "--min-machines", 2, script=script, floor=1)
     run.join(1)
     run.wait_for("the end of both loops", lambda: len(list(tmp_path.glob("left-*"))) == 2)
     hosts.power_off(0)
     assert run.exit_codes(1) == [4]
     assert "its files may be missing" in run.errors(1) and "last.safetensors; --resume" in run.errors(1)
+    assert json.loads((run.run_folder(1) / "summary.json").read_text())["batches"] == 120
 
 
 @pytest.mark.full
@@ -197,6 +199,37 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
 
 
 # ---- C++ workers ----
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("hosts", [4], indirect=True)
+def test_a_coded_run_outlasts_a_frozen_host_a_dead_master_and_a_master_that_leaves(hosts, tmp_path):
+    """The only checkpoint is the early one."""
+    settings = ["optimizer.name=adam", "optimizer.lr=0.001", "run.checkpoint_every=3600", "cluster.lost_after=60"]
+    run = OpenRun(hosts, tmp_path, "--code", "lowrank(frc:s=1)", "--min-machines", 4, *(f"--set={each}" for each in settings))
+    for i in (1, 2, 3):
+        run.admit(i)
+    run.wait_for("a copy of the checkpoint", lambda: list(run.run_folder(1).glob("checkpoints/*.json")))
+    hosts.send_signal(2, signal.SIGSTOP)
+    run.wait_for_steps(0, [3])
+    assert run.machines(0)[2]["presence"] == "active"
+    hosts.send_signal(2, signal.SIGCONT)
+
+    step = run.status(0)["step"]
+    hosts.power_off(0)
+    leader = run.wait_for("another leader", lambda: run.leader(1))
+    run.wait_for("the restore", lambda: "The run takes that state from its checkpoint" in run.errors(leader))
+    assert "goes back" not in run.errors(leader)
+    run.wait_for("more steps", lambda: run.status(leader).get("step", 0) > step + 50)
+
+    run.processes[leader].terminate()
+    assert run.exit_codes(leader) == [143]
+    stays = [i for i in (1, 2, 3) if i != leader]
+    run.wait_for("the third leader", lambda: run.leader(stays[0]) in stays)
+    step = run.wait_for("its status", lambda: run.status(stays[0]).get("step"))
+    run.wait_for("more steps", lambda: run.status(stays[0]).get("step", 0) > step + 20)
+    said = "".join(run.errors(i) for i in (1, 2, 3))
+    assert said.count("a lost server had") == 1 and "goes back" not in said
 
 
 @pytest.mark.full
@@ -309,17 +342,17 @@ def test_of_two_hosts_both_go_on_when_the_cable_is_pulled(hosts, tmp_path):
 @pytest.mark.full
 @pytest.mark.parametrize("hosts", [4], indirect=True)
 def test_hosts_that_nobody_can_reach_only_compute(hosts, tmp_path):
-    """Host 1 is behind a firewall, and host 2 refuses to listen. So only host 3 can hold a backup, and lead."""
+    """Host 1 is behind a firewall, and host 2 refuses to listen. So only host 3 can hold a shard, and lead."""
     hosts.firewall(1)
-    run = OpenRun(hosts, tmp_path, "--set", "cluster.backups=1")
+    run = OpenRun(hosts, tmp_path, "--set", "cluster.server_hosts=2")
     run.admit(1)
     run.admit(2, "--no-listen")
     run.admit(3, "--listen", 7100)
     run.wait_for_steps(0, range(4))
-    run.wait_for("the backup to move", lambda: any(machine["backups"] for machine in run.machines(0)[1:]))
+    run.wait_for("a shard to move", lambda: any(machine["shards"] for machine in run.machines(0)[1:]))
     machines = run.machines(0)
     assert [machine["address"] for machine in machines[1:]] == [None, None, "10.77.0.4:7100"]
-    assert [bool(machine["shards"] + machine["backups"]) for machine in machines] == [True, False, False, True]
+    assert [bool(machine["shards"]) for machine in machines] == [True, False, False, True]
     assert "0.0.0.0" not in hosts.run(2, "ss", "-Hltn", "not", "src", "127.0.0.1").stdout
     hosts.power_off(0)
     run.wait_for("host 3 to lead", lambda: run.leader(1) == 3)
@@ -332,12 +365,12 @@ def test_hosts_behind_mapped_ports_advertise_them(hosts, tmp_path):
     for i in range(2):
         hosts.firewall(i, 40022)
         hosts.start(i, tmp_path / f"mapping-{i}", sys.executable, "-c", PORT_MAPPING, "127.0.0.1", 7077)
-    run = OpenRun(hosts, tmp_path, "--advertise", "10.77.0.1:40022", "--set", "cluster.backups=1")
+    run = OpenRun(hosts, tmp_path, "--advertise", "10.77.0.1:40022", "--set", "cluster.server_hosts=2")
     assert run.key.startswith("10.77.0.1:40022/")
     run.admit(1, "--listen", 7077, "--advertise", "10.77.0.2:40022")
     run.wait_for_steps(1, [0, 1])
     assert [machine["address"] for machine in run.machines(1)] == ["10.77.0.1:40022", "10.77.0.2:40022"]
-    run.wait_for("a shard on host 1", lambda: any(machine["shards"] + machine["backups"] for machine in run.machines(0)[1:]))
+    run.wait_for("a shard on host 1", lambda: any(machine["shards"] for machine in run.machines(0)[1:]))
     run.wait_for_steps(0, [0, 1])
 
 

@@ -522,7 +522,7 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
 
 
 LARGE = """
-import json, os, pathlib, signal, time, torch, paceline
+import contextlib, json, os, pathlib, signal, torch, paceline
 
 model = torch.nn.Embedding(300, 4000, _weight=torch.zeros(300, 4000))  # row i counts sample i
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
@@ -532,14 +532,12 @@ for number, rows in enumerate(loader):
     optimizer.zero_grad()
     model(rows).sum().backward()
     optimizer.step()
-    while victims and number % 10 == 9:  # A server dies only once its backup is whole.
+    if victims and number % 10 == 9:
         processes = json.loads(pathlib.Path("runs/latest/processes.json").read_text())["processes"]
         victim = next(entry for entry in processes if (entry["role"], entry["rank"]) == victims[0])
-        if victim.get("is_replicated", True):
+        with contextlib.suppress(ProcessLookupError):
             os.kill(victim["pid"], signal.SIGKILL)
             del victims[0]
-            break
-        time.sleep(0.02)
 print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
 """
 
@@ -547,7 +545,7 @@ print(victims, "memfd:paceline" in pathlib.Path("/proc/self/maps").read_text())
 @pytest.mark.full
 def test_gradients_in_shared_memory_are_applied_once_whoever_dies(tmp_path):
     (tmp_path / "train.py").write_text(LARGE)
-    options = ["-n", 2, "--sync", "ssp:1", "--set", "cluster.backups=1", "--set", "optimizer.lr_scale=per_update"]
+    options = ["-n", 2, "--sync", "ssp:1", "--set", "optimizer.lr_scale=per_update"]
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert done.returncode == 0 and done.stdout == "[] True\n", done.stderr
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()

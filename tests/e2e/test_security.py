@@ -75,7 +75,7 @@ def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_
     address, token = run.key.split("/")
     owner_key = (run.run_folder(0) / "owner.key").read_text().strip()
     for pid in hosts.pids(0) + hosts.pids(1):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # A server or a backup may move to another host now.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # A command may end now.
             shown = pathlib.Path(f"/proc/{pid}/cmdline").read_text() + pathlib.Path(f"/proc/{pid}/environ").read_text()
             assert token not in shown and owner_key not in shown
     watch.send_signal(signal.SIGINT)
@@ -115,13 +115,13 @@ def test_a_machine_takes_no_program_and_no_path_from_the_run(hosts, tmp_path):
 
 @pytest.mark.full
 def test_with_trust_in_the_owner_alone_no_other_machine_leads(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path, "--trust", "owner", "--set", "cluster.backups=1", "--set", "cluster.minority_timeout=12")
+    run = OpenRun(hosts, tmp_path, "--trust", "owner", "--set", "cluster.server_hosts=3", "--set", "cluster.minority_timeout=12")
     run.join(1, "--set", "cluster.trust=all")
     assert run.exit_codes(1) == [2]
     for i in (1, 2):
         run.join(i)
     run.wait_for_steps(0, [0, 1, 2], 5)
-    assert not any(machine["votes"] or machine["shards"] or machine["backups"] for machine in run.machines(0)[1:])
+    assert not any(machine["votes"] or machine["shards"] for machine in run.machines(0)[1:])
     hosts.power_off(0)
     assert run.exit_codes(1, 2) == [4, 4]
     assert not list(tmp_path.glob("[12]/runs/latest/logs/coordinator*"))

@@ -54,7 +54,9 @@ UpdateChecker::UpdateChecker(const TestScenario& scenario, core::GradientSource&
 
 void UpdateChecker::cut_shards() {
   const std::uint32_t servers = scenario_.run.servers;
-  cuts_ = is_low_rank_ ? core::ps::cut_between(source_.tensors(), servers)
+  // With too many servers the run makes no update, and asks for fewer.
+  const bool cuts_between = is_low_rank_ && source_.tensors().size() >= servers;
+  cuts_ = cuts_between ? core::ps::cut_between(source_.tensors(), servers)
                        : core::ps::cut_anywhere(scenario_.parameter_count, servers);
   decided_.assign(servers, 0);
 }

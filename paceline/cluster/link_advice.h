@@ -1,0 +1,37 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+
+#include "paceline/cluster/parts.h"
+
+namespace paceline::core::agent {
+
+// LinkAdvice tells the user once if the links of the servers' hosts limit the run, and more hosts
+// could share that traffic. The sign is that the other hosts wait much, while their pushes and
+// pulls together fill those links. It takes the fastest link of any host for theirs.
+class LinkAdvice {
+ public:
+  explicit LinkAdvice(Parts parts) : parts_(parts) {}
+
+  // `stats` are those of this host's coordinator, or null.
+  void advance(const ClusterMap& map, const RunStats* stats);
+
+ private:
+  // Totals over the workers of the hosts without servers.
+  struct Traffic {
+    Time at{};
+    double pushed = 0;  // bytes
+    double pulled = 0;
+    Duration busy{};
+    std::uint32_t workers = 0;
+  };
+  Traffic measure(const ClusterMap& map, const RunStats& stats) const;
+  void judge(const ClusterMap& map, const Traffic& before, const Traffic& after);
+
+  Parts parts_;
+  std::optional<Traffic> last_;
+  bool has_advised_ = false;
+};
+
+}  // namespace paceline::core::agent
