@@ -62,7 +62,10 @@ struct ShardPart {
   bool operator==(const ShardPart&) const = default;
 };
 
-// Encoding of the vectors that lockstep workers exchange (algo/compression).
-enum class Compression : std::uint8_t { Float32, BFloat16, Sparse };
+// Encoding of a vector on a link (algo/compression). Lockstep uses BFloat16 and Sparse, and the
+// parameter server uses Int8 and Int4.
+enum class Compression : std::uint8_t { Float32, BFloat16, Sparse, Int8, Int4 };
+
+constexpr bool is_quantized(Compression compression) { return compression >= Compression::Int8; }
 
 }  // namespace paceline

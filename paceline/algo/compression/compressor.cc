@@ -10,7 +10,7 @@
 namespace paceline::compression {
 namespace {
 
-constexpr std::string_view kNames[] = {"float32", "bf16", "sparse"};
+constexpr std::string_view kNames[] = {"float32", "bf16", "sparse", "int8", "int4"};
 
 using Bytes = std::span<const std::byte>;
 
@@ -134,10 +134,7 @@ Bytes add_decompressed(Compression compression, Bytes bytes, float factor, std::
 }
 
 void subtract(std::span<const float> base, std::span<float> values) {
-  for (std::size_t i = 0; i < values.size(); ++i) {
-    const std::uint32_t kept = bits_of(values[i]) == bits_of(base[i]) ? 0 : ~0U;
-    values[i] = float_of(bits_of(values[i] - base[i]) & kept);
-  }
+  for (std::size_t i = 0; i < values.size(); ++i) values[i] = minus(values[i], base[i]);
 }
 
 PACELINE_VECTOR_CLONES
@@ -156,7 +153,9 @@ void round_to(Precision type, std::span<float> values) {
 }
 
 std::string_view to_string(Compression compression) {
-  return kNames[static_cast<std::size_t>(compression)];
+  const auto index =
+      static_cast<std::size_t>(compression);  // It may come from a peer's statistics.
+  return index < std::size(kNames) ? kNames[index] : "unknown";
 }
 
 }  // namespace paceline::compression

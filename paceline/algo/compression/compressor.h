@@ -12,7 +12,7 @@
 // BFloat16 loses nothing. A block of 16-bit values takes 16 bits for each, and a block of zeros
 // takes none. Any other block stays in float32.
 //
-// Sparse has functions of its own, in sparse.h.
+// Sparse has functions of its own, in sparse.h. Int8 and Int4 are in quantizer.h.
 namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
@@ -20,7 +20,7 @@ inline constexpr std::size_t kBlock = 128;  // values
 // The type of a block's values. It is the block's first byte.
 enum class Precision : std::uint8_t { Zero, Float16, BFloat16, Float32 };
 
-constexpr bool is_lossy(Compression compression) { return compression == Compression::Sparse; }
+constexpr bool is_lossy(Compression compression) { return compression >= Compression::Sparse; }
 // No compression of `count` values needs more bytes.
 constexpr std::size_t max_size(std::size_t count) { return 5 * count + 32; }
 
@@ -41,7 +41,7 @@ void subtract(std::span<const float> base, std::span<float> values);
 float max_norm(std::span<const float> values);  // A NaN counts as infinite.
 void round_to(Precision type, std::span<float> values);
 
-// The names are "float32", "bf16" and "sparse".
+// The names are "float32", "bf16", "sparse", "int8" and "int4".
 std::string_view to_string(Compression compression);
 
 }  // namespace paceline::compression

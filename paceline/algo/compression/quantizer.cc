@@ -1,0 +1,111 @@
+#include "paceline/algo/compression/quantizer.h"
+
+#include <array>
+#include <cstring>
+
+#include "paceline/algo/compression/bits.h"
+#include "paceline/base/vector_clones.h"
+
+namespace paceline::compression {
+namespace {
+
+using FloatBlock = std::array<float, kBlock>;
+
+// Byte i of an Int4 block holds the values i and i + kHalfBlock, so no loop needs a shuffle.
+constexpr std::size_t kHalfBlock = kBlock / 2;
+// Smaller blocks count as zero. A residual would otherwise decay into slow denormal numbers.
+constexpr float kMinMagnitude = 1e-25F;
+
+// The code of zero. The other codes lie symmetrically around it.
+constexpr int zero_point(Compression type) { return type == Compression::Int4 ? 8 : 128; }
+
+// The helpers are always inlined, so each vector clone compiles them for its own width.
+[[gnu::always_inline]] inline bool encode_block(Compression type, const FloatBlock& values,
+                                                std::byte* __restrict bytes) {
+  const float largest = largest_magnitude(values);
+  if (!std::isfinite(2 * largest)) return false;
+  const auto zero = static_cast<float>(zero_point(type));
+  const float scale = largest < kMinMagnitude ? 0 : largest / (zero - 1);
+  const float inverse = scale > 0 ? 1 / scale : 0;
+  const auto code = [&](std::size_t i) {
+    return static_cast<int>(values[i] * inverse + (zero + 0.5F));
+  };
+  std::memcpy(bytes, &scale, sizeof scale);
+  bytes += sizeof scale;
+  if (type == Compression::Int4) {
+    for (std::size_t i = 0; i < kHalfBlock; ++i)
+      bytes[i] = static_cast<std::byte>(code(i) + 16 * code(i + kHalfBlock));
+  } else {
+    for (std::size_t i = 0; i < kBlock; ++i) bytes[i] = static_cast<std::byte>(code(i));
+  }
+  return true;
+}
+
+[[gnu::always_inline]] inline void decode_block(Compression type, const std::byte* __restrict bytes,
+                                                FloatBlock& values) {
+  float scale = 0;
+  std::memcpy(&scale, bytes, sizeof scale);
+  bytes += sizeof scale;
+  const auto value = [&](std::byte code) {
+    return scale * static_cast<float>(static_cast<int>(code) - zero_point(type));
+  };
+  if (type == Compression::Int4) {
+    for (std::size_t i = 0; i < kHalfBlock; ++i) {
+      values[i] = value(bytes[i] & std::byte{15});
+      values[i + kHalfBlock] = value(bytes[i] >> 4U);
+    }
+  } else {
+    for (std::size_t i = 0; i < kBlock; ++i) values[i] = value(bytes[i]);
+  }
+}
+
+}  // namespace
+
+PACELINE_VECTOR_CLONES
+bool quantize(Compression type, std::span<const float> values, std::span<const float> residual,
+              std::span<float> next_residual, std::span<std::byte> bytes) {
+  FloatBlock wanted{};
+  FloatBlock sent{};
+  for (std::size_t at = 0; at < values.size(); at += kBlock) {
+    const std::size_t count = std::min(kBlock, values.size() - at);
+    if (count < kBlock) wanted.fill(0);
+    for (std::size_t i = 0; i < count; ++i) wanted[i] = values[at + i] + residual[at + i];
+    std::byte* const block = &bytes[quantized_size(type, at)];
+    if (!encode_block(type, wanted, block)) return false;
+    decode_block(type, block, sent);
+    for (std::size_t i = 0; i < count; ++i) next_residual[at + i] = wanted[i] - sent[i];
+  }
+  return true;
+}
+
+PACELINE_VECTOR_CLONES
+bool quantize_difference(Compression type, std::span<const float> values, std::span<float> view,
+                         std::span<std::byte> bytes) {
+  FloatBlock difference{};
+  for (std::size_t at = 0; at < values.size(); at += kBlock) {
+    const std::size_t count = std::min(kBlock, values.size() - at);
+    if (count < kBlock) difference.fill(0);
+    for (std::size_t i = 0; i < count; ++i) difference[i] = minus(values[at + i], view[at + i]);
+    std::byte* const block = &bytes[quantized_size(type, at)];
+    if (!encode_block(type, difference, block)) return false;
+    decode_block(type, block, difference);
+    for (std::size_t i = 0; i < count; ++i) view[at + i] += difference[i];
+  }
+  return true;
+}
+
+PACELINE_VECTOR_CLONES
+void dequantize(Compression type, std::span<const std::byte> bytes, std::span<const float> base,
+                std::span<float> sums) {
+  FloatBlock values{};
+  for (std::size_t at = 0; at < sums.size(); at += kBlock) {
+    const std::size_t count = std::min(kBlock, sums.size() - at);
+    decode_block(type, &bytes[quantized_size(type, at)], values);
+    if (!base.empty()) {
+      for (std::size_t i = 0; i < count; ++i) values[i] += base[at + i];
+    }
+    for (std::size_t i = 0; i < count; ++i) sums[at + i] = values[i];
+  }
+}
+
+}  // namespace paceline::compression
