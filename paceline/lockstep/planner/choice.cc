@@ -2,6 +2,7 @@
 
 #include <utility>
 
+#include "paceline/algo/compression/quantizer.h"
 #include "paceline/base/check.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
@@ -151,6 +152,33 @@ std::optional<double> gain_of_merging(Situation situation, std::span<const Candi
   const bool learns_sooner = CostModel::of(Mode::Local, estimator)->score(*merging) > 1;
   const double gain = current.step_seconds / merging->step_seconds;
   return is_link_slow && learns_sooner && gain >= kLeastGain ? std::optional(gain) : std::nullopt;
+}
+
+// Each remote step waits for a quantized push and pull, and all of them share the servers' link.
+bool links_allow_policy(const Situation& situation, std::span<const Candidate> candidates) {
+  constexpr double kClearGain = 1.1;
+  // Time to copy, quantize and apply one byte of the model, on both hosts together.
+  constexpr double kHostSecondsPerByte = 2e-9;
+  const std::optional<double> alone = seconds_alone(situation, candidates);
+  if (!alone || std::ranges::count(candidates, false, &Candidate::is_remote) > 1) return true;
+  const auto trained = static_cast<std::size_t>(situation.float32_bytes - situation.lossless_bytes);
+  const double bytes =
+      situation.lossless_bytes + static_cast<double>(compression::quantized_size(
+                                     compression::kDefaultQuantization, trained / sizeof(float)));
+  const double host_seconds = kHostSecondsPerByte * situation.float32_bytes;
+  double local_rate = 0;  // Batches per second, like the next two.
+  double remote_rate = 0;
+  double link_limit = 0;
+  for (const Candidate& worker : candidates) {
+    const double step = worker.time ? worker.time->of(situation.batch.samples) : *alone;
+    if (worker.is_remote) {
+      remote_rate += 1 / (step + host_seconds + worker.link.seconds(2 * bytes));
+      link_limit = std::max(link_limit, 1 / (bytes * worker.link.seconds_per_byte));
+    } else {
+      local_rate += 1 / (step + host_seconds / 2);
+    }
+  }
+  return *alone * (local_rate + std::min(remote_rate, link_limit)) > kClearGain;
 }
 
 std::string explain(const Situation& situation, std::span<const Candidate> candidates,

@@ -24,6 +24,9 @@ std::optional<Plan> choose_together(const Situation& situation,
 std::optional<double> gain_of_merging(Situation situation, std::span<const Candidate> candidates,
                                       const Plan& current);
 
+// Says whether the links let whole batches under ElasticBSP clearly beat the fastest worker alone.
+bool links_allow_policy(const Situation& situation, std::span<const Candidate> candidates);
+
 // The text of explain() if one worker trains alone because of the network.
 inline constexpr std::string_view kNetworkObstacle =
     "a larger batch or a faster network would help";

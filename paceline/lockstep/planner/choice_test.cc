@@ -44,6 +44,15 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
   EXPECT_THAT(reason(), HasSubstr("worker 4 sits out"));
 }
 
+TEST_F(Choice, APolicyNeedsALinkThatCarriesItsQuantizedSteps) {
+  add(1);
+  add(1, 0, 2);
+  EXPECT_FALSE(links_allow_policy(situation, workers));
+  workers.pop_back();
+  add(1, 0, 20);  // Too slow for float32.
+  EXPECT_TRUE(links_allow_policy(situation, workers));
+}
+
 TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
   situation.user.merges = true;
   add(1);

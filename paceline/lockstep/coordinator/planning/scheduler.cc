@@ -547,7 +547,9 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend(plan_),
                 is_stuck};
   std::string reason = explain(situation_, candidates, plan_);
-  const std::optional<std::string>& obstacle = run_.findings.why_no_servers();
+  std::optional<std::string> obstacle = run_.findings.why_no_servers();
+  if (is_stuck && !obstacle && !links_allow_policy(situation_, candidates))
+    obstacle = "ElasticBSP cannot help, because its pushes and pulls would take too long";
   if (is_stuck && obstacle) reason += cat(". ", *obstacle);
   run_.metrics.set_reason(std::move(reason));
   run_.metrics.advise_policy(is_stuck && !obstacle);
