@@ -15,6 +15,7 @@
 #include "paceline/os/events.h"
 #include "paceline/page/page.h"
 #include "paceline/report/json_field.h"
+#include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/data.h"
@@ -126,7 +127,7 @@ std::string demo_table(const report::Json& runs) {
                        {"time", kRight},
                        {"speed-up over BSP", kRight},
                        {"test accuracy", kRight},
-                       {"uploaded", kRight}});
+                       {"traffic", kRight}});
   const double baseline = report::number(runs[kDemoBaseline]["summary"], "seconds").value_or(0);
   for (const report::Json& run : runs) {
     const report::Json& summary = run["summary"];
@@ -135,7 +136,7 @@ std::string demo_table(const report::Json& runs) {
     table.add({report::text(run, "label"), cat(fixed(seconds, 1), " s"),
                cat(fixed(baseline / seconds, 2), "x"),
                accuracy ? cat(fixed(100 * *accuracy, 1), "%") : "-",
-               bytes_text(report::number(report::field(summary, "bytes"), "pushed").value_or(0))});
+               bytes_text(report::transferred_bytes(summary))});
   }
   return table.text();
 }
@@ -145,9 +146,9 @@ std::string code_savings_note(const report::Json& summary) {
   const report::Json& bytes = report::field(summary, "bytes");
   const double saved = report::number(bytes, "saved").value_or(0);
   if (saved <= 0) return "The layers were too small for the low-rank code to save bytes.";
-  const double uncoded = saved + report::number(bytes, "pushed").value_or(0);
-  return cat("The low-rank code made each uploaded gradient ", fixed(100 * saved / uncoded, 0),
-             "% smaller.");
+  const double uncoded = saved + report::transferred_bytes(summary);
+  return cat("The low-rank code saved ", fixed(100 * saved / uncoded, 0),
+             "% of its run's traffic, in both directions together.");
 }
 
 Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& results,

@@ -70,6 +70,7 @@ struct TimerFired {
 struct PushPart {
   Payload payload;
   std::uint64_t mixing = 0;  // Hash of a sketch's sketcher. 0 for other pushes.
+  Compression compression = Compression::Float32;
 };
 // A worker gets this answer to Compute.
 struct GradientComputed {
@@ -189,6 +190,8 @@ struct Compute {
   std::shared_ptr<ps::PushMaker> maker;
   // A driver may set this. The maker calls it when a shard's payload is final from that byte on.
   std::function<void(std::uint32_t shard, Payload, std::size_t offset)> send_ahead = {};
+  // [shards] The servers' own values, if they have sent those beside quantized `parameters`.
+  std::vector<Payload> exact_parameters = {};
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
 // maker->more(). The answer is MoreComputed. A worker never asks while a gradient is being

@@ -44,6 +44,16 @@ Copies policy_copies(const HostLoad& load) {
           workers * worker.peak + servers + checkpoint};
 }
 
+// A worker keeps its last view, and two residuals if it quantizes pushes. The servers keep a view
+// for each worker, or one shared view with its recent differences.
+double quantization_copies(const HostLoad& load) {
+  const bool may_quantize =
+      load.compression ? is_quantized(*load.compression) : load.is_asynchronous && load.hosts > 1;
+  if (load.is_lockstep || !may_quantize) return 0;
+  return load.is_asynchronous ? 12.0 * load.workers + 4.0 * load.all_workers * load.server_share
+                              : 4.0 * load.workers + 8 * load.server_share;
+}
+
 std::string way_out(const HostLoad& load) {
   std::string ways = load.workers > 1 ? "start fewer workers on this machine, " : "";
   if (!load.is_lockstep && load.server_share > 0)
@@ -54,7 +64,8 @@ std::string way_out(const HostLoad& load) {
 }  // namespace
 
 MemoryNeed memory_need(const HostLoad& load) {
-  const Copies copies = load.is_lockstep ? lockstep_copies(load) : policy_copies(load);
+  Copies copies = load.is_lockstep ? lockstep_copies(load) : policy_copies(load);
+  copies.peak += quantization_copies(load);
   const auto bytes = [&](double each) {
     return static_cast<std::uint64_t>(each * static_cast<double>(load.parameters));
   };

@@ -1,9 +1,11 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "paceline/base/result.h"
+#include "paceline/base/tensor.h"
 
 // The formula for the memory of a host. docs/explanation/memory.md explains its terms.
 namespace paceline::core {
@@ -25,7 +27,9 @@ struct HostLoad {
   std::uint32_t hosts = 1;
   std::uint32_t server_vectors = 0;  // Floats per parameter in the servers' optimizer.
   OwnMemory own = {};
-  double server_share = 1;  // Part of the model that this host's servers hold.
+  double server_share = 1;                      // Part of the model that this host's servers hold.
+  bool is_asynchronous = false;                 // Parameter server only, like the next field.
+  std::optional<Compression> compression = {};  // sync.compression
 };
 
 // Both numbers count bytes of all the host's processes. They leave out activations, data and code.

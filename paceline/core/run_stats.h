@@ -173,7 +173,9 @@ struct PushStats {
 struct ByteCounts {
   std::uint64_t pushed = 0;
   std::uint64_t pulled = 0;
-  std::uint64_t plain = 0;  // Size of the pushed vectors in float32, without a code.
+  std::uint64_t plain = 0;  // Size of the same pushes and pulls in float32, without a code.
+  Compression compression = Compression::Float32;  // The parameter server's choice for slow links.
+  std::string compression_reason = {};  // One sentence. Empty if the run had nothing to choose.
   bool operator==(const ByteCounts&) const = default;
 };
 

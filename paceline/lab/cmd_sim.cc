@@ -128,7 +128,7 @@ std::string table_of(const Comparison& comparison) {
                                      {"staleness p50/p95/max", Align::Right},
                                      {"barriers", Align::Right},
                                      {"queue ms", Align::Right},
-                                     {"pushed", Align::Right}};
+                                     {"traffic", Align::Right}};
   const bool are_local = std::ranges::any_of(comparison.policies, [&](const PolicyOutcome& policy) {
     return spread_of(policy, &Outcome::local_steps).high > 1;
   });
@@ -157,7 +157,7 @@ std::string table_of(const Comparison& comparison) {
         staleness_text(policy),
         fixed(mean(&Outcome::barriers), 0),
         fixed(1e3 * mean(&Outcome::server_queue_seconds), 2),
-        bytes_text(mean(&Outcome::pushed_bytes))};
+        bytes_text(mean(&Outcome::pushed_bytes) + mean(&Outcome::pulled_bytes))};
     if (are_local) cells.push_back(with_spread(spread_of(policy, &Outcome::local_steps), 0));
     if (comparison.trained) {
       cells.push_back(with_spread(spread_of(policy, &Outcome::test_accuracy), 4));

@@ -47,11 +47,21 @@ struct Lease {
   bool operator==(const Lease&) const = default;
 };
 
+// The coordinator's choice of how one step of a worker is encoded (parameter_server/quantization).
+struct Quantization {
+  Compression type = Compression::Float32;
+  bool is_synchronous = false;  // All workers share one view of the weights, and push float32.
+  bool needs_exact = false;     // The worker's script may save or validate these weights.
+  std::vector<std::uint32_t> local_servers = {};  // Servers whose links stay float32.
+  bool operator==(const Quantization&) const = default;
+};
+
 // The servers send the parameters to a recipient after they have applied a decision's updates.
 struct Recipient {
   NodeId node;
   Incarnation incarnation = 0;
   Step step = 0;
+  Quantization quantization = {};
   bool operator==(const Recipient&) const = default;
 };
 
@@ -226,6 +236,18 @@ struct Initialised {
 
 // ---- training ----
 
+// The layout of the payload of Parameters. The exact shard comes first, if it is there. A view
+// follows, which approximates the shard. It is either whole, in float32, or the quantized
+// differences that lead from view `base` to view `view`.
+struct PullFormat {
+  bool has_exact = true;
+  Compression type = Compression::Float32;
+  std::uint64_t server_process = 0;  // Each process numbers its views in rising order, from 1.
+  std::uint64_t view = 0;            // 0 if the payload has no view.
+  std::uint64_t base = 0;            // 0 if the view is whole.
+  bool operator==(const PullFormat&) const = default;
+};
+
 // A server sends its shard at `version` as the payload. A worker begins the step when it has all
 // shards.
 struct Parameters {
@@ -234,6 +256,8 @@ struct Parameters {
   Version version = 0;
   // Ranks for pushing each tensor of the shard, under a low-rank code.
   std::vector<std::uint32_t> ranks;
+  PullFormat format = {};
+  Compression push_compression = Compression::Float32;  // For the push of this step.
   bool operator==(const Parameters&) const = default;
 };
 
@@ -249,6 +273,7 @@ struct ShardState {
 struct Pull {
   Incarnation incarnation = 0;
   Step step = 0;
+  std::uint64_t undecodable_view = 0;  // A view whose base the worker lacks, or 0.
   bool operator==(const Pull&) const = default;
 };
 
@@ -272,6 +297,7 @@ struct Push {
   std::uint64_t failed = 0;  // Further samples that were used and gave no result.
   double norm = 0;           // Over all shards, without buffers. 0 under a code.
   Reduction reduction = {};
+  Compression compression = Compression::Float32;  // Encoding of the payload.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -387,6 +413,8 @@ struct Progress {
   std::uint64_t pulled_bytes = 0;
   std::string problem;                    // Why the batch gave no result, or empty.
   std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
+  std::uint64_t plain_pulled_bytes = 0;   // Size of the same pulls in float32.
+  std::uint32_t gradients = 1;  // Batches that the step has computed. Only a code has several.
   bool operator==(const Progress&) const = default;
 };
 

@@ -39,7 +39,7 @@ inline std::string_view validate(TensorKind kind) {
   return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");
 }
 inline std::string_view validate(Compression compression) {
-  return require(compression <= Compression::Sparse, "an unknown compression");
+  return require(compression <= Compression::Int4, "an unknown compression");
 }
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Local, "an unknown mode");
@@ -263,6 +263,7 @@ inline std::string_view validate(const Assign& assign) {
                  "a round that is empty or too long");
 }
 inline std::string_view validate(const BucketFormat& format) {
+  if (is_quantized(format.compression)) return "a bucket with the parameter server's compression";
   return require(format.begin <= kMaxFloats && format.floats <= kMaxBucketFloats &&
                      format.lossless <= format.floats && format.depth > 0 && format.depth < 128,
                  "a bucket that is too large");

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/wait.h"
+#include "paceline/parameter_server/push/push.h"
 
 namespace paceline::script {
 namespace {
@@ -32,7 +33,7 @@ Exchange::Exchange(core::ps::TrainerInfo info, core::ps::OptimizerStart start)
 
 std::optional<Exchange::Answer> Exchange::urgent() {
   if (over_) return Answer::Over;
-  is_copying_ = task_ != Task::None && task_ != Task::Step;
+  is_copying_ = task_ == Task::Read || task_ == Task::Write;
   if (task_ == Task::Read) return Answer::Read;
   if (task_ == Task::Write) return Answer::Write;
   return std::nullopt;
@@ -43,7 +44,7 @@ Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions)
   if (!waits_since_) waits_since_ = Clock::now();
   while (true) {
     if (const auto answer = urgent()) return *answer;
-    if (task_ == Task::Step) break;
+    if (task_ == Task::Step || task_ == Task::Hold) break;
     if (changed_.wait_for(mutex_, kLongestWait) == std::cv_status::timeout) return Answer::Wait;
   }
   const auto now = Clock::now();
@@ -58,7 +59,7 @@ Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions)
     began_ = now;
     waited_ = {};
   }
-  return Answer::Train;
+  return task_ == Task::Hold ? Answer::Hold : Answer::Train;
 }
 
 std::vector<protocol::Range> Exchange::upcoming(std::size_t most) {
@@ -78,7 +79,7 @@ std::vector<protocol::Range> Exchange::upcoming(std::size_t most) {
 
 bool Exchange::read(std::uint64_t offset, std::span<float> values) {
   const MutexLock lock(mutex_);
-  if (gradient_.empty()) return false;
+  if (gradient_.empty() && (task_ != Task::Hold || over_)) return false;
   float* to = values.data();
   each_piece(views_, offset, values.size(),
              [&](std::span<float> piece) { to = std::copy_n(piece.data(), piece.size(), to); });
@@ -140,7 +141,7 @@ std::vector<std::span<float>> Exchange::views() {
 
 void Exchange::done() {
   const MutexLock lock(mutex_);
-  if (!std::exchange(is_copying_, false)) return;
+  if (!std::exchange(is_copying_, false) && task_ != Task::Hold) return;
   finish(task_);
   changed_.notify_all();
 }
@@ -193,16 +194,25 @@ void Exchange::ask(Task task) {
   while ((!over_ && task_ != Task::None) || is_copying_) wait_on(changed_, mutex_);
 }
 
-// A step that the script skips has a gradient of zeros.
-Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRequest& batch,
-                                                         core::ps::ConstShards parameters,
-                                                         core::ps::Shards gradient) {
-  const MutexLock lock(mutex_);
+void Exchange::write_model(core::ps::ConstShards parameters) {
   views_.clear();
   for (const std::span<const float> shard : parameters) {
     views_.emplace_back(const_cast<float*>(shard.data()), shard.size());  // The script only reads.
   }
   ask(Task::Write);
+}
+
+// A step that the script skips has a gradient of zeros.
+Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRequest& batch,
+                                                         core::ps::ConstShards parameters,
+                                                         core::ps::Shards gradient) {
+  const MutexLock lock(mutex_);
+  if (!exact_.empty()) {  // The script may save its model before it begins this batch.
+    write_model(core::ps::views_of(exact_));
+    positions_ = {batch.begin, batch.count};
+    ask(Task::Hold);
+  }
+  write_model(parameters);
   positions_ = {batch.begin, batch.count};
   gradient_ = gradient;
   on_final_ = batch.on_final;

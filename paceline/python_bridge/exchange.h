@@ -36,8 +36,9 @@ class Exchange final : public core::ps::Trainer {
 
   // After Read, the script copies its model to views(). After Write, it
   // copies the model from there. Then it calls done(), and asks again. After Wait it just asks
-  // again.
-  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Over };
+  // again. Hold is like Train, but the model has exact weights, and the batch needs quantized ones.
+  // When the script is about to train, it calls done(), and asks again.
+  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Over, Hold };
 
   // Waits until the script may train a batch, and gives its positions. The model then has the
   // servers' parameters. The answer is Return if they begin at `until` or later. The batch then
@@ -81,23 +82,26 @@ class Exchange final : public core::ps::Trainer {
   core::ps::OptimizerStart optimizer_start() override {
     return std::exchange(optimizer_start_, {});
   }
+  void offer_exact(const std::vector<Payload>& shards) override { exact_ = shards; }
   Result<core::ps::BatchResult> compute_gradient(const core::ps::BatchRequest& batch,
                                                  core::ps::ConstShards parameters,
                                                  core::ps::Shards gradient) override;
 
  private:
   using Clock = std::chrono::steady_clock;
-  enum class Task : std::uint8_t { None, Step, Read, Write };
+  enum class Task : std::uint8_t { None, Step, Read, Write, Hold };
 
   // Returns what the script must do before anything else.
   std::optional<Answer> urgent() PACELINE_REQUIRES(mutex_);
   // Waits until the script has done the task.
   void ask(Task task) PACELINE_REQUIRES(mutex_);
+  void write_model(core::ps::ConstShards parameters) PACELINE_REQUIRES(mutex_);
   void finish(Task task) PACELINE_REQUIRES(mutex_);
 
   const core::ps::TrainerInfo info_;
   const core::BatchSplit split_ = core::BatchSplit::of(info_.start);
   core::ps::OptimizerStart optimizer_start_;
+  std::vector<Payload> exact_;  // Only the compute thread uses it.
 
   Mutex mutex_;
   Condition changed_;

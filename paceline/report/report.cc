@@ -213,8 +213,8 @@ constexpr Row kRows[] = {
      }},
     {"pushes", pushes},
     {"pushed", [](const Json& s) { return size(number(field(s, "bytes"), "pushed")); }},
-    {"saved by the code", saved_bytes_text},
     {"pulled", [](const Json& s) { return size(number(field(s, "bytes"), "pulled")); }},
+    {"traffic saved", saved_bytes_text},
     {"left out of files", left_out},
     {"SHA-256 of the model",
      [](const Json& s) {
@@ -307,7 +307,7 @@ std::string brief_text(const Json& summary, const std::string& report_file) {
   const bool has_only_loss = number(summary, "test_loss") && !number(summary, "test_accuracy");
   const std::set<std::string> heads{has_target ? "time to target" : "training loss",
                                     has_only_loss ? "test loss" : "test accuracy", "time",
-                                    "saved by the code"};
+                                    "traffic saved"};
   const ReportRun run{.summary = summary};
   Table table(std::vector<Table::Column>(2));
   for (auto& cells : metric_rows({&run, 1})) {

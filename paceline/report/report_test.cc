@@ -88,10 +88,10 @@ TEST(ReportTextTest, NamesTheCodeAndWhoWasNotNeeded) {
   coded["pushes"]["cancelled"] = 17;
   EXPECT_THAT(text_of(coded), HasSubstr("bsp under grouped:s=1,d=2"));
   EXPECT_THAT(text_of(coded), HasSubstr("1875 applied, 1 repeated, 17 cancelled"));
-  coded["bytes"] = {{"pushed", 100}, {"saved", 0}};
+  coded["bytes"] = {{"pushed", 30}, {"pulled", 70}, {"saved", 0}};
   EXPECT_THAT(text_of(coded), HasSubstr("no bytes"));
   coded["bytes"]["saved"] = 300;
-  EXPECT_THAT(brief_text(coded, ""), HasSubstr("300 B of 400 B in pushes (75.0 %)"));
+  EXPECT_THAT(brief_text(coded, ""), HasSubstr("300 B of 400 B in pushes and pulls (75.0 %)"));
 }
 
 TEST(ReportTextTest, CountsStepsInLockstepAndBatchesUnderAPolicy) {

@@ -5,6 +5,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/algo/compression/compressor.h"
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
@@ -46,6 +47,14 @@ Json layer_json(const core::LayerStats& layer) {
           {"shape", {layer.shape.rows, layer.shape.columns}},
           {"rank", layer.rank > 0 ? Json(layer.rank) : Json()},
           {"bytes", sizeof(float) * layer.floats}};
+}
+
+Json bytes_json(const store::RunSpec& config, const core::ByteCounts& bytes) {
+  const auto saved = static_cast<std::int64_t>(bytes.plain - bytes.pushed - bytes.pulled);
+  const bool may_save = config.code.scheme != "none" || is_quantized(bytes.compression);
+  return {{"pushed", bytes.pushed},
+          {"pulled", bytes.pulled},
+          {"saved", may_save ? Json(saved) : Json()}};
 }
 
 Json skipped_json(const core::Skipped& batch) {
@@ -356,11 +365,9 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["mode"] = lockstep ? Json(to_string(lockstep->mode)) : Json();
   out["reason"] = lockstep ? or_null(std::string_view(lockstep->reason)) : Json();
   out["code"] = config.code.scheme;
-  const auto [pushed, pulled, plain] = stats.bytes;
-  const Json saved = static_cast<std::int64_t>(plain - pushed);
-  out["bytes"] = {{"pushed", pushed},
-                  {"pulled", pulled},
-                  {"saved", config.code.scheme == "none" ? Json() : saved}};
+  out["compression"] = lockstep ? Json() : Json(compression::to_string(stats.bytes.compression));
+  out["compression_reason"] = or_null(stats.bytes.compression_reason);
+  out["bytes"] = bytes_json(config, stats.bytes);
   out["layers"] = list_of(stats.model.layers, layer_json);
   out["batches"] = batches_of(config, stats);
   out["samples"] = or_null(samples_of(config, stats));
@@ -392,13 +399,18 @@ std::string speedup_text(const Json& training) {
              " times as fast as the fastest machine alone");
 }
 
+double transferred_bytes(const Json& training) {
+  const Json& bytes = field(training, "bytes");
+  return number(bytes, "pushed").value_or(0) + number(bytes, "pulled").value_or(0);
+}
+
 std::string saved_bytes_text(const Json& training) {
   const std::optional<double> saved = number(field(training, "bytes"), "saved");
-  const double pushed = number(field(training, "bytes"), "pushed").value_or(0);
-  if (!saved || pushed <= 0) return {};
+  const double transferred = transferred_bytes(training);
+  if (!saved || transferred <= 0) return {};
   if (*saved <= 0) return "no bytes";
-  const double plain = pushed + *saved;
-  return cat(bytes_text(*saved), " of ", bytes_text(plain), " in pushes (",
+  const double plain = transferred + *saved;
+  return cat(bytes_text(*saved), " of ", bytes_text(plain), " in pushes and pulls (",
              fixed(100 * *saved / plain, 1), " %)");
 }
 
@@ -457,7 +469,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
     if (lines.size() + kVerdictAndModel < room) add_line(lines, label, words);
   };
   if (const std::string saved = saved_bytes_text(training); !saved.empty())
-    add_detail("code:", cat("saved ", saved));
+    add_detail("traffic:", cat("saved ", saved));
   add_detail("time:", text(field(training, "time"), "text"));
 
   add_line(lines, "stalls:", stalls_text(training));

@@ -45,7 +45,9 @@ bool learns_as_alone(const Json& training);
 // Turns these fields into "2.31 times as fast as the fastest machine alone". It begins with "at
 // most" unless learns_as_alone(), and is empty if the speed-up is not known.
 std::string speedup_text(const Json& training);
-// Returns a text such as "90 MB of 100 MB in pushes (90.0 %)". It is empty without a gradient code.
+double transferred_bytes(const Json& training);  // Pushes and pulls together.
+// Returns a text such as "90 MB of 100 MB in pushes and pulls (90.0 %)". It is empty without a
+// gradient code or quantization.
 std::string saved_bytes_text(const Json& training);
 // Returns sentences on the stalls in these fields, and on why a run in lockstep is not exact.
 std::vector<std::string> remark_lines(const Json& training);

@@ -122,6 +122,7 @@ struct Reporting {
   std::string shown_plan = {};  // Its mode and its workers.
   Time quiet_until = {};
   decltype(milestones({})) told = {};
+  Compression shown_compression = coordinator.stats().bytes.compression;
 
   core::Outputs step(Time now, const core::Input& input) {
     if (!observer.on_input(now, input, coordinator.stats())) return {};
@@ -134,6 +135,8 @@ struct Reporting {
     const auto reached = milestones(stats);
     if (std::exchange(told, reached) != reached) process.send(stats_event(stats));
     if (stats.lockstep) show(now, stats);
+    if (std::exchange(shown_compression, stats.bytes.compression) != stats.bytes.compression)
+      process.send(Notice{stats.bytes.compression_reason});
     return outputs;
   }
 
@@ -340,12 +343,15 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
 core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config) {
   protocol::OptimizerConfig servers = core::ps::to_protocol(config.optimizer.config);
   if (!info.optimizer_configs.empty()) servers = info.optimizer_configs.front();
+  const auto policy = sync::make_policy(config.sync.policy);
   return {.is_lockstep = false,
           .parameters = info.parameter_count(),
           .server_vectors = servers.name != "sgd"  ? 2U
                             : servers.momentum > 0 ? 1U
                                                    : 0U,
-          .own = info.memory};
+          .own = info.memory,
+          .is_asynchronous = policy && (*policy)->is_asynchronous(),
+          .compression = config.sync.compression};
 }
 
 int run_role(const std::string& folder, NodeId node) {

@@ -79,7 +79,7 @@ double Driver::share_done() const {
 }
 
 void Driver::sum_up(core::RunStats stats) {
-  for (std::uint64_t* bytes : {&stats.bytes.pushed, &stats.bytes.pulled}) {
+  for (std::uint64_t* bytes : {&stats.bytes.pushed, &stats.bytes.pulled, &stats.bytes.plain}) {
     *bytes = static_cast<std::uint64_t>(
         std::llround(static_cast<double>(*bytes) * scenario_.payload_scale));
   }

@@ -148,7 +148,9 @@ void each_key(C& config, const Visit& visit) {
             "Lockstep, for tests: all workers share exact steps, even if that is slower."},
         sync.force_sharing);
   visit(Key{"sync.compression",
-            "Lockstep: how exact steps send 16-bit gradients, as `bf16` (if unset) or `float32`."},
+            "Lockstep: how exact steps send 16-bit gradients, as `bf16` (if unset) or `float32`. "
+            "Parameter server: `int4`, `int8` or `float32` on all links. If unset, asynchronous "
+            "policies use `int4` on slow links."},
         sync.compression);
   visit(Key{"sync.take_over",
             "Lockstep: other workers take the part of a late one. `false`: they wait for it."},

@@ -190,7 +190,7 @@ Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
   if constexpr (std::same_as<T, core::Transport>)
     return parse_one_of(key, word, {T::Auto, T::Collective, T::Tls});
   if constexpr (std::same_as<T, Compression>)
-    return parse_one_of(key, word, {T::Float32, T::BFloat16});
+    return parse_one_of(key, word, {T::Float32, T::BFloat16, T::Int8, T::Int4});
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
   if constexpr (std::same_as<T, optim::MomentumScale>) return optim::parse_momentum_scale(word);
   if constexpr (std::same_as<T, optim::ScheduleName>) return optim::parse_schedule_name(word);
@@ -411,10 +411,6 @@ Status check_train(const RunSpec& config) {
   return {};
 }
 
-bool compresses(const RunSpec::Sync& given) {
-  return given.compression.value_or(Compression::Float32) != Compression::Float32;
-}
-
 Status check_parameter_server(const RunSpec& config) {
   const RunSpec::Sync& given = config.sync;
   if (const auto policy = sync::make_policy(given.policy); !policy) {
@@ -436,7 +432,8 @@ Status check_parameter_server(const RunSpec& config) {
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact steps", "sync.exact");
-  if (compresses(given)) return lacks("compression", "sync.compression");
+  if (given.compression == Compression::BFloat16)
+    return lacks("bf16 compression", "sync.compression");
   if (!has_code || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
                "set sync.policy = \"bsp\", or code.scheme = \"none\"", "code.scheme");
@@ -460,6 +457,11 @@ Status check_merge(const RunSpec& config) {
 }
 
 Status check_lockstep(const RunSpec& config) {
+  if (is_quantized(config.sync.compression.value_or(Compression::Float32))) {
+    return wrong("only the parameter server quantizes to int8 or int4",
+                 "add --sync elastic_bsp, or use --merge in place of this setting",
+                 "sync.compression");
+  }
   return config.sync.merge ? check_merge(config) : Status{};
 }
 
@@ -646,6 +648,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
   if (config.code.scheme != "none") options.code = config.code.scheme;
+  options.compression = config.sync.compression;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
   if (config.is_script()) {

@@ -224,7 +224,10 @@ TEST(RunSpecTest, OnlyAPolicyOrACodeGivesAScriptTheParameterServer) {
     EXPECT_THAT(engine({set(each), code}), HasSubstr("leave out --code"));
   }
   EXPECT_THAT(engine({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
-  EXPECT_THAT(engine({set("sync.compression=sparse")}), HasSubstr("use float32 or bf16"));
+  EXPECT_THAT(engine({set("sync.compression=sparse")}),
+              HasSubstr("use float32, bf16, int8 or int4"));
+  EXPECT_THAT(engine({set("sync.compression=int4")}), HasSubstr("add --sync"));
+  EXPECT_EQ(engine({set("sync.compression=int4"), code}), "servers");
   EXPECT_EQ(engine({code, whole}), "servers");
   EXPECT_EQ(engine({set("sync.force_sharing=true"), set("sync.exact=true"), whole}), "lockstep");
 }

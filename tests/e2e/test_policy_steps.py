@@ -203,3 +203,32 @@ def test_each_whole_batch_is_one_step_of_the_framework(tmp_path, framework):
     assert len(counts) == 40 and counts.median() == pytest.approx(-1, abs=1e-5) and min(summary["steps"]) > 10
     saved = sorted(int(re.sub(r"\D", "", path.name)) for path in (tmp_path / "out").iterdir())
     assert list(map(int, words[-8:])) == saved == list(range(5, 41, 5))
+
+
+# The script leaves its loop in the middle of an epoch.
+SAVES_EARLY = """
+import torch, paceline
+
+torch.manual_seed(0)
+loader = torch.utils.data.DataLoader(torch.randn(400, 64), batch_size=8)
+model = torch.nn.Linear(64, 64)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
+paceline.prepare(model, optimizer, loader)
+for inputs in loader:
+    optimizer.zero_grad()
+    torch.nn.functional.mse_loss(model(inputs), inputs).backward()
+    optimizer.step()
+    if paceline.steps() >= 10:
+        break
+if paceline.is_main():
+    torch.save(model.state_dict(), "own.pt")
+"""
+
+
+@pytest.mark.parametrize("engine", [pytest.param(("--sync", "asp"), marks=pytest.mark.full), ("--code", "uncoded")], ids=["policy", "code"])
+def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, engine):
+    _, summary, weights = run(tmp_path, SAVES_EARLY, "-n", 1, "--set", "sync.compression=int4", engine=engine)
+    assert torch.equal(torch.load(tmp_path / "own.pt")["weight"], weights["weight"])
+    assert summary["compression"] == "int4" and summary["verdict"] == "different"
+    alone = runpy.run_path(str(tmp_path / "train.py"))["model"].weight
+    assert 1e-6 < (weights["weight"] - alone).abs().max() < 1e-2

@@ -104,7 +104,7 @@ def test_a_run_says_once_why_its_code_saves_nothing(tmp_path, code):
     done = run_script("train.py", options=["-n", 2, "--code", code], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("saves little or nothing") == 1 and "autocast" in done.stderr
-    assert "code:     saved " in done.stderr
+    assert "traffic:  saved " in done.stderr
     calm_runs.check_lines(done.stderr, tmp_path / "runs/latest")
 
 

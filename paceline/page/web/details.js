@@ -60,7 +60,7 @@ function stallsOf(run, isCompared) {
 }
 
 function codeOf(run, isCompared) {
-  const { pushed, saved } = run.field("bytes") ?? {};
+  const { pushed, pulled, saved } = run.field("bytes") ?? {};
   const layers = listOf(run.field("layers"));
   const columns = [
     ["Largest layers", (layer) => String(layer.name)],
@@ -71,13 +71,13 @@ function codeOf(run, isCompared) {
   ];
   return isNumber(saved) && pushed > 0 && [
     isCompared && el("h3", runName(run)),
-    el("p", `The workers have pushed ${bytesText(pushed)} for ${bytesText(pushed + saved)} of gradients. The code has saved ${saved > 0 ? bytesText(saved) : "nothing"}.`),
+    el("p", `The workers have pushed ${bytesText(pushed)} and pulled ${bytesText(pulled)}. That saves ${saved > 0 ? bytesText(saved) : "nothing"} of ${bytesText(pushed + pulled + saved)} in both directions.`),
     layers.length > 0 && tableOf(columns, layers),
   ];
 }
 
 function showCode({ runs }) {
-  section("code", "Gradient code", null, runs.map((run) => codeOf(run, runs.length > 1)));
+  section("code", "Saved traffic", null, runs.map((run) => codeOf(run, runs.length > 1)));
 }
 
 function showStalls({ runs }) {

@@ -614,7 +614,10 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   if (code_watch_) code_watch_->take_ranks(progress.ranks);
   if (!progress.problem.empty()) return;
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
-  if (lease != nullptr && lease->note_report(progress.step)) metrics_.stepped(worker, progress);
+  if (lease == nullptr || !lease->note_report(progress.step)) return;
+  metrics_.stepped(worker, progress);
+  if (auto warning = slowdown_.take(out_.now(), worker, progress))
+    out_.log(Level::Warning, std::move(*warning));
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& timing) {

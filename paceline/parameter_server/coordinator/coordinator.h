@@ -10,6 +10,7 @@
 #include "paceline/parameter_server/coordinator/code_watch.h"
 #include "paceline/parameter_server/coordinator/restore.h"
 #include "paceline/parameter_server/coordinator/shutdown.h"
+#include "paceline/parameter_server/coordinator/slowdown_watch.h"
 #include "paceline/parameter_server/coordinator/startup.h"
 
 // Each server sees only its shard, and each worker only its step. Somebody must decide for all of
@@ -121,6 +122,7 @@ class Coordinator {
   HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
   Checkpointer checkpointer_;
   Admission admission_;
+  SlowdownWatch slowdown_{options_, roster_.machines(), metrics_.stats()};
 
   std::optional<Restore> restore_;             // until new servers have a model to begin with
   std::optional<Startup> startup_;             // until training begins

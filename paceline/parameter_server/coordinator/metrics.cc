@@ -92,6 +92,7 @@ void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
   stats_.workers[id.value].pushed_bytes += progress.pushed_bytes;
   if (progress.pushed_bytes > 0) stats_.bytes.plain += sizeof(float) * stats_.model.parameter_count;
   stats_.bytes.pulled += progress.pulled_bytes;
+  stats_.bytes.plain += progress.plain_pulled_bytes;
 }
 
 // A worker's report may arrive before or after the servers' report of its empty push.

@@ -54,6 +54,7 @@ struct CoordinatorOptions {
   RunHistory history;
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
+  std::optional<Compression> compression = {};  // For all links. If unset, the run chooses.
 
   std::string_view unit() const {
     return stream_unit == StreamUnit::Batches ? "batches" : "samples";

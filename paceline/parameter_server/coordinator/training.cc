@@ -223,7 +223,8 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
                   .samples_applied = ledger_.applied_count(),
                   .is_held = std::vector<bool>(options_.servers),
                   .first = {.planned = worker.samples.batches().front().planned}});
-  decide.recipients.push_back({worker_node(id), push.incarnation, push.step});
+  decide.recipients.push_back({worker_node(id), push.incarnation, push.step,
+                               compression_.choose(id, ledger_.is_at_stop(roster_.epochs()))});
 }
 
 void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.message_for(id)); }

@@ -9,6 +9,7 @@
 
 #include "paceline/core/rejoin_wait.h"
 #include "paceline/parameter_server/coordinator/checkpointer.h"
+#include "paceline/parameter_server/coordinator/compression_choice.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
@@ -134,6 +135,8 @@ class Training {
   Leases leases_;
   PushTracker pushes_;
   UpdateRule update_rule_{options_, roster_, ledger_, metrics_.stats()};
+  CompressionChoice compression_{options_, roster_.machines(), metrics_.stats(),
+                                 strategy_.policy().is_asynchronous() && !strategy_.code()};
   Quarantine quarantine_;
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
 

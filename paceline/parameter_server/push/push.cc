@@ -11,6 +11,7 @@
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -179,6 +180,7 @@ double norm_of(ConstShards shards, std::span<const Tensor> tensors) {
 GradientComputed carry_out(const Compute& compute, Trainer& trainer,
                            const std::atomic<bool>& cancelled) {
   try {
+    trainer.offer_exact(compute.exact_parameters);
     return compute.maker->make(trainer, compute, cancelled);
   } catch (const std::bad_alloc&) {
     return {.step = compute.step, .error = kNoMemory};
@@ -202,7 +204,8 @@ MoreComputed carry_out(const ComputeMore& more) {
 
 Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
                                                    const CodeLibrary* codes) {
-  if (options.coding.spec.empty()) return std::make_shared<PlainMaker>(options);
+  if (options.coding.spec.empty())
+    return with_quantization(std::make_shared<PlainMaker>(options), options);
   if (codes == nullptr) return fail(no_codes(options.coding));
   if (!slot_in(options.coding, options.worker))
     return std::make_shared<PlainMaker>(options);  // It gets no step.

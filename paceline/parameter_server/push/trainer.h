@@ -77,6 +77,10 @@ class Trainer {
   virtual void initial_parameters(std::span<float> parameters) = 0;
   virtual OptimizerStart optimizer_start() { return {}; }
 
+  // Gives the servers' exact weights for a step whose `parameters` are quantized, or nothing. A
+  // trainer needs them only if it may save its model.
+  virtual void offer_exact(const std::vector<Payload>& /*shards*/) {}
+
   // Writes the gradient of the batch's mean loss at `parameters`. A gradient that is not finite is
   // an error.
   virtual Result<BatchResult> compute_gradient(const BatchRequest& batch, ConstShards parameters,

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -14,7 +15,7 @@ constexpr Duration kMaxReportWait = std::chrono::seconds(8);
 }  // namespace
 
 Server::Server(ServerOptions options, BufferPool& pool)
-    : options_(std::move(options)), shard_(pool) {}
+    : options_(std::move(options)), pool_(pool), shard_(pool) {}
 
 Outputs Server::step(Time now, const Input& input, Outputs outputs) {
   out_.begin(now, outputs);
@@ -60,6 +61,7 @@ ServerView Server::view() const {
 }
 
 void Server::on(const PeerDown& down) {
+  pulls_.forget(down.node);
   if (down.node != kCoordinator) return;
   coordinator_.is_up = false;
   out_.log(Level::Warning, cat("lost the coordinator: ", down.why));
@@ -148,7 +150,7 @@ std::vector<HeldPush*> Server::held_in_order() {
   return all;
 }
 
-void Server::take(NodeId from, const protocol::Push& message, const Payload& payload) {
+void Server::take(NodeId from, const protocol::Push& message, const Payload& encoded) {
   const PushId& push = message.push;
   WorkerPushes* const worker = workers_.find(push.worker);
   if (from != worker_node(push.worker) || worker == nullptr || !worker->released) return;
@@ -160,6 +162,9 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& pay
   if (push != push_of(*worker->released)) return;
   worker->last_come = push;
   if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
+  const auto decoded = decode_push(message.compression, encoded, configure_.parts, pool_);
+  if (!decoded) return out_.send(from, protocol::PushRefused{push, to_string(decoded.error())});
+  const Payload& payload = *decoded;
   Status fits = shard_.check(message.hyperparameters);
   if (fits) fits = merger_->check(message, payload, version_);
   if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
@@ -257,8 +262,10 @@ void Server::tell_decided() {
 
 // Returns false if the server has failed.
 bool Server::carry_out(const protocol::Decide& decide) {
+  const bool needs_snapshot = std::ranges::any_of(
+      decide.recipients, [&](const auto& each) { return pulls_.needs_snapshot(each); });
   for (std::size_t i = 0; i < decide.updates.size(); ++i) {
-    const bool is_sent = i + 1 == decide.updates.size() && !decide.recipients.empty();
+    const bool is_sent = i + 1 == decide.updates.size() && needs_snapshot;
     if (!apply(decide.updates[i], is_sent)) return false;
   }
   for (const PushId& push : decide.drop) forget(push);
@@ -354,9 +361,9 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
 void Server::serve(const protocol::Recipient& recipient) {
   if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
   *served_flag(recipient.node) = true;
-  out_.send(recipient.node,
-            protocol::Parameters{recipient.incarnation, recipient.step, version_, merger_->ranks()},
-            shard_.snapshot());
+  protocol::Parameters head{recipient.incarnation, recipient.step, version_, merger_->ranks()};
+  Payload payload = pulls_.encode(recipient, head);
+  out_.send(recipient.node, std::move(head), std::move(payload));
 }
 
 // Returns null for a node that never got parameters.
@@ -378,11 +385,13 @@ void Server::give_checkpoint(Step number) {
 // that Pong are still on their way.
 void Server::take(NodeId from, const protocol::Pull& pull) {
   const bool* const is_served = served_flag(from);
-  if (is_served == nullptr || *is_served) return;
+  const bool lacks_view = pulls_.forget_undecodable(from, pull.undecodable_view);
+  if (is_served == nullptr || (*is_served && !lacks_view)) return;
   const std::optional<protocol::Recipient> recipient =
       from.role == Role::Worker ? workers_[{from.index}].released : readers_.at(from).recipient;
   if (!recipient || recipient->incarnation != pull.incarnation || recipient->step != pull.step)
     return;
+  pulls_.forget(from);
   serve(*recipient);
 }
 

@@ -13,6 +13,7 @@
 #include "paceline/base/worker_table.h"
 #include "paceline/core/outbox.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/quantization/pull_encoder.h"
 #include "paceline/parameter_server/server/parameter_shard.h"
 
 // With one server, all gradients and parameters would cross one link. So the model may be cut into
@@ -42,12 +43,13 @@ struct ServerOptions {
 //       one push for each step that the coordinator has begun and not decided;
 //   (4) parameters that were sent never change;
 //   (5) after a Lead, the server ignores every coordinator of an earlier term.
-// Memory (promise 9): the shard, the optimizer's state, one snapshot and the held pushes. While a
-// checkpoint travels, the shard and the state exist twice.
+// Memory (promise 9): the shard, the optimizer's state, one snapshot, the held pushes and the views
+// of quantized pulls. While a checkpoint travels, the shard and the state exist twice.
 class Server {
  public:
   // `pool` and options.codes outlive the server.
   Server(ServerOptions options, BufferPool& pool);
+  Server(const Server&) = delete;  // Its parts refer to each other.
 
   Outputs step(Time now, const Input& input, Outputs outputs = {});  // Appends to `outputs`.
 
@@ -101,6 +103,7 @@ class Server {
   void fail(ExitCode exit_code, const std::string& why);
 
   ServerOptions options_;
+  BufferPool& pool_;
   Outbox out_;
   bool stopped_ = false;
   struct Link {
@@ -117,6 +120,7 @@ class Server {
   bool initialised_ = false;
   protocol::Configure configure_;
   std::unique_ptr<PushMerger> merger_;
+  PullEncoder pulls_{{options_.index, options_.process_id, configure_, shard_, pool_}};
   Version version_ = 0;
   std::uint64_t decided_ = 0;
   std::uint64_t told_ = 0;                // Decisions that the coordinator knows to be done.

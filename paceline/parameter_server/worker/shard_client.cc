@@ -91,7 +91,6 @@ bool ShardClient::take(std::uint32_t server, const protocol::Parameters& head,
   if (shard.parameters || !payload || size_of(payload) != shard.count * sizeof(float)) return false;
   shard.parameters = payload;
   shard.head = head;
-  pulled_bytes_ += size_of(payload);
   forget_push();
   return true;
 }
@@ -129,6 +128,7 @@ void ShardClient::send_push(std::uint32_t server) {
   const PushPart& part = *shards_[server].part;
   protocol::Push head = push_;
   head.mixing = part.mixing;
+  head.compression = part.compression;
   pushed_bytes_ += size_of(part.payload);
   out_.send(server_node(server), std::move(head), part.payload);
 }
@@ -191,7 +191,6 @@ void ShardClient::send_lost(std::uint32_t server, std::optional<Step> awaited) {
 
 void ShardClient::report_traffic(protocol::Progress& progress) {
   progress.pushed_bytes = std::exchange(pushed_bytes_, 0);
-  progress.pulled_bytes = std::exchange(pulled_bytes_, 0);
   for (const Shard& shard : shards_)
     progress.ranks.insert(progress.ranks.end(), shard.head.ranks.begin(), shard.head.ranks.end());
 }

@@ -85,7 +85,7 @@ class ShardClient {
   void ask_again(std::uint32_t server, bool is_link_new, std::optional<Step> awaited);
   void take(std::uint32_t server, const protocol::Pong& pong, std::optional<Step> awaited);
 
-  // Moves the count of payload bytes since the last call into the report.
+  // Moves the count of pushed bytes since the last call into the report.
   void report_traffic(protocol::Progress& progress);
 
  private:
@@ -108,7 +108,6 @@ class ShardClient {
   std::vector<float> scalars_;  // Sent with the first parameters.
   protocol::Push push_;
   std::uint64_t pushed_bytes_ = 0;
-  std::uint64_t pulled_bytes_ = 0;
 };
 
 }  // namespace paceline::core::ps

@@ -35,7 +35,6 @@ void Worker::on(const Received& received) {
   const bool is_coordinator = from == kCoordinator;
   const bool is_server = stay_ && stay_->shards.has(from);
   if (is_coordinator) session_.hear(out_.now());
-  if (options_.caches_model) cached_.note(received);
   const auto route = [&]<typename Message>(const Message& message) {
     if constexpr (std::is_same_v<Message, protocol::Ping>) {
       out_.send(from, protocol::Pong{message.number});
@@ -48,6 +47,7 @@ void Worker::on(const Received& received) {
     }
   };
   std::visit(route, received.message);
+  if (options_.caches_model) cached_.note(decoded(received));
 }
 
 // ---- into the run ----
@@ -148,7 +148,8 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
   backoff_.reset(out_.now());
   links_.connect(welcome.shards, out_);
   stay_.emplace(Stay{welcome.incarnation, std::move(*maker), StepRunner(welcome.incarnation),
-                     ShardClient(out_, links_, welcome.incarnation, welcome.shards)});
+                     ShardClient(out_, links_, welcome.incarnation, welcome.shards),
+                     PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
   return {};
 }
 
@@ -186,11 +187,23 @@ void Worker::from_coordinator(const protocol::Lease& lease) {
 
 void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
                          const Payload& payload) {
-  if (!is_current(head.incarnation) || head.step != stay_->steps.next_step()) return;
-  if (!stay_->shards.take(server, head, payload)) return;
+  if (!is_current(head.incarnation)) return;
+  const Payload weights = stay_->pulls.decode(server, head, payload);
+  if (head.step != stay_->steps.next_step() || !stay_->shards.take(server, head, weights)) return;
   backoff_.reset(out_.now());
   compute_next();
   leave_if_drained();
+}
+
+// Returns the message that the worker has just taken. Quantized parameters are float32 in the
+// result, or null if the worker could not decode them.
+Received Worker::decoded(Received received) const {
+  const auto* head = std::get_if<protocol::Parameters>(&received.message);
+  if (head == nullptr || head->format.view == 0) return received;
+  const Payload encoded = std::exchange(received.payload, nullptr);
+  if (stay_ && stay_->shards.has(received.from))
+    received.payload = stay_->pulls.best_weights(received.from.index, head->format, encoded);
+  return received;
 }
 
 // The compute thread first answers the servers, and then begins the next step.
@@ -205,8 +218,9 @@ void Worker::compute_next() {
   std::optional<Compute> compute = stay_->steps.begin();
   if (!compute) return;
   compute->maker = stay_->maker;
-  compute->gradients = stay_->maker->gradients(compute->count, compute->batch);
+  compute->gradients = stay_->gradients = stay_->maker->gradients(compute->count, compute->batch);
   stay_->shards.move_parameters_to(*compute);
+  compute->exact_parameters = stay_->pulls.take_exact();
   slot_.begin_batch(*compute, out_.now());
   out_.emit(std::move(*compute));
 }
@@ -251,8 +265,10 @@ void Worker::finish_batch() {
         .step = computed.step,
         .loss = computed.loss.value_or(0),
         .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
-        .problem = std::move(computed.problem)};
+        .problem = std::move(computed.problem),
+        .gradients = stay_->gradients};
     stay_->shards.report_traffic(progress);
+    stay_->pulls.report_traffic(progress);
     out_.send(kCoordinator, std::move(progress));
   }
   compute_next();

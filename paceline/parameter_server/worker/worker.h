@@ -9,6 +9,7 @@
 
 #include "paceline/base/bytes.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/parameter_server/quantization/pull_decoder.h"
 #include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/compute_slot.h"
 #include "paceline/parameter_server/worker/session.h"
@@ -68,7 +69,9 @@ class Worker {
     std::shared_ptr<PushMaker> maker;
     StepRunner steps;
     ShardClient shards;
+    PullDecoder pulls;
     std::size_t sent_findings = 0;
+    std::uint32_t gradients = 1;  // Of the step that began last.
   };
   struct Leaving {
     StopRequested stop;
@@ -113,6 +116,7 @@ class Worker {
     return stay_ && stay_->incarnation == incarnation;
   }
 
+  Received decoded(Received received) const;
   void compute_next();
   void finish_batch();
   std::optional<Step> awaited_step() const;

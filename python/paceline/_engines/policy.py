@@ -43,7 +43,7 @@ _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loa
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 
 # Values of paceline/python_bridge/exchange.h.
-_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER", start=0)
+_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER HOLD", start=0)
 
 
 def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
@@ -138,6 +138,10 @@ class PolicyBackend:
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
+        if answer == _Answer.HOLD:  # The model has exact weights between two batches, but a code needs the same weights on all workers.
+            self._guard.compare()
+            self._library.paceline_policy_done()
+            answer = self._await_position(until)
         self._end_lap(stays_in_loop=answer == _Answer.TRAIN)
         progress, part = self._replica.progress, self._part(*self._batch)
         if not self._has_position:
@@ -325,7 +329,7 @@ class PolicyBackend:
             self._has_unreported_end = False
             self._guard.compare()
             self._skip()
-        while (answer := question()) not in (_Answer.TRAIN, _Answer.RETURN, _Answer.OVER):
+        while (answer := question()) not in (_Answer.TRAIN, _Answer.HOLD, _Answer.RETURN, _Answer.OVER):
             if answer == _Answer.WAIT:
                 saving.show_wait()
                 continue

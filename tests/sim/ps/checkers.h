@@ -15,6 +15,7 @@
 #include "paceline/core/io.h"
 #include "paceline/parameter_server/decision_json.h"
 #include "paceline/parameter_server/server/server.h"
+#include "tests/sim/ps/view_checker.h"
 #include "tests/sim/scenario.h"
 
 // The checkers recompute a run's promises (ARCHITECTURE.md) from its messages, decisions and
@@ -136,6 +137,7 @@ class UpdateChecker {
     bool is_pushed = false;
     bool is_void = false;  // A rollback has undone this step.
     bool is_dropped = false;
+    std::optional<double> unquantized_norm = {};  // Set for a quantized push.
   };
   struct Moment {  // The model had this state after a decision.
     Version version = 0;
@@ -185,7 +187,7 @@ class UpdateChecker {
   std::string clip(const protocol::Update& update, std::vector<float>& mean) const;
   void move(const std::vector<float>& mean, const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
-  // Counts the samples of the first `workers` workers in a superstep.
+  std::vector<ShardPart> parts_of(std::uint32_t server) const;
 
   const TestScenario& scenario_;
   core::GradientSource& source_;
@@ -204,6 +206,7 @@ class UpdateChecker {
   std::uint64_t skipped_ = 0;  // samples skipped before the last decision
   std::uint64_t pushes_ = 0;   // pushes applied
   std::map<Version, std::vector<float>> versions_;
+  ViewChecker views_;
   std::vector<Moment> moments_;  // By the decision's number.
   std::vector<Moment> former_;   // Moments that the run has undone. The first is the beginning.
   std::vector<Applied> trail_{1};

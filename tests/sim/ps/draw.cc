@@ -33,6 +33,7 @@ class Drawer {
     draw_lost_servers();
     draw_takeovers();
     draw_evaluator_cut();
+    draw_compression();
     return std::move(scenario_);
   }
 
@@ -170,6 +171,12 @@ class Drawer {
            .at = Duration{rng.between(0, most.count())},
            .restart_after = Duration{rng.between(0, Duration(seconds(3)).count())}});
     }
+  }
+
+  void draw_compression() {
+    Rng rng = Rng(seed_).stream("compression");
+    if (rng.chance(2, 3)) return;
+    scenario_.run.compression = rng.chance(1, 4) ? Compression::Int8 : Compression::Int4;
   }
 
   void draw_speeds() {

@@ -7,6 +7,7 @@
 #include "paceline/algo/coding/low_rank_options.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/parameter_server/quantization/quantized_push.h"
 #include "paceline/parameter_server/sample_stream.h"
 #include "paceline/parameter_server/shards.h"
 #include "tests/sim/ps/checkers.h"
@@ -64,6 +65,10 @@ void UpdateChecker::cut_shards() {
 std::span<const float> UpdateChecker::shard_of(const std::vector<float>& parameters,
                                                std::uint32_t server) const {
   return std::span(parameters).subspan(cuts_[server], cuts_[server + 1] - cuts_[server]);
+}
+
+std::vector<ShardPart> UpdateChecker::parts_of(std::uint32_t server) const {
+  return core::ps::parts_in(source_.tensors(), cuts_[server], cuts_[server + 1]);
 }
 
 // ---- leases ----
@@ -187,7 +192,8 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
     const auto values = floats(compute.parameters[s]);
     bool is_known = false;
     for (auto it = versions_.lower_bound(step.version); it != versions_.end(); ++it) {
-      is_known = is_known || same_bits(values, shard_of(it->second, s));
+      const auto exact = shard_of(it->second, s);
+      is_known = same_bits(values, exact) || views_.is_view(it->first, {cuts_[s], exact}, values);
       if (!may_be_torn || is_known) break;
     }
     if (is_known) continue;
@@ -208,11 +214,17 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
       !same_bits(floats(payload), floats(part))) {
     return cat("promise 2: the gradient of ", to_string(push), " is not what was computed");
   }
+  if (step.is_void && is_quantized(message.compression)) return {};  // Its shards may be gone.
+  HeapPool pool;
+  const auto parts = step.is_void ? std::vector<ShardPart>() : parts_of(server);
+  const auto gradient = core::ps::decode_push(message.compression, payload, parts, pool);
+  if (!gradient) return cat("promise 2: ", to_string(gradient.error()));
   Payload& kept = step.gradient[server];
-  if (kept && !same_bits(floats(kept), floats(payload))) {
+  if (kept && !same_bits(floats(kept), floats(*gradient))) {
     return cat("promise 2: two different gradients as ", to_string(push));
   }
-  kept = payload;
+  kept = *gradient;
+  if (is_quantized(message.compression)) step.unquantized_norm = made.norm;
   step.samples = message.samples;
   step.taken = message.samples + message.failed;
   step.is_pushed = true;
@@ -322,9 +334,10 @@ const UpdateChecker::Moment* UpdateChecker::find(const core::Checkpoint* checkpo
     if (shard.vectors() > 1)
       state.insert(state.end(), shard.vector(1).begin(), shard.vector(1).end());
   }
+  const std::vector<float> exact = views_.to_exact(checkpoint->version, parameters);
   const auto has_model = [&](const Moment& moment) {
     return moment.version == checkpoint->version && moment.samples == checkpoint->samples &&
-           same_bits(moment.parameters, parameters);
+           (same_bits(moment.parameters, parameters) || same_bits(moment.parameters, exact));
   };
   auto found = std::find_if(former_.rbegin(), former_.rend(), [&](const Moment& moment) {
     return has_model(moment) && std::ranges::mismatch(state, moment.state).in1 == state.end();
@@ -342,6 +355,10 @@ std::string UpdateChecker::rolled_back(const core::Checkpoint* model,
     return "promise 2: the run goes back to a model that it never had";
   decides_.clear();
   moments_ = {*then};
+  if (model != nullptr) {  // A worker's cached model may be a quantized view of that moment.
+    auto next = moments_.back().parameters.begin();
+    for (const auto& shard : model->shards) next = std::ranges::copy(shard.parameters(), next).out;
+  }
   moments_.back().state = with_state->state;
   go_back_to(moments_.back());
   versions_ = {{version_, parameters_}};
@@ -583,7 +600,7 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
 // For promise 7, this recomputes the plain mean over the superstep's samples.
 std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector<float>& mean) {
   const Step& step = steps_.at(update.pushes.front());
-  const std::vector<float>& parameters = versions_.at(step.version);
+  const std::vector<float> parameters = views_.to_view(step.version, versions_.at(step.version));
   const core::SampleOrder order(scenario_.run.seed, scenario_.dataset_size);
   std::vector<double> sum(parameters.size());
   double size = 0;
@@ -617,11 +634,13 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
 }
 
 // Does what torch.nn.utils.clip_grad_norm_ does. The norm of a single push comes from its worker,
-// which sums with less precision.
+// which sums with less precision, and before it quantizes the gradient.
 std::string UpdateChecker::clip(const protocol::Update& update, std::vector<float>& mean) const {
   if (scenario_.max_norm == 0) return {};
   double square = 0;
   for (const float value : mean) square += std::pow(static_cast<double>(value), 2);
+  const std::optional<double>& unquantized = steps_.at(update.pushes.front()).unquantized_norm;
+  if (unquantized && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
   const double norm = update.norm.value_or(std::sqrt(square));
   if (std::abs(norm - std::sqrt(square)) > 1e-4 * norm + 1e-12)
     return cat("promise 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);
@@ -661,12 +680,14 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
   const auto version = versions_.find(head.version);
   const std::span<const float> sent = floats(payload);  // A checkpoint adds the optimizer's state.
   const std::size_t size = cuts_[server + 1] - cuts_[server];
-  if (version == versions_.end() || sent.size() < size ||
-      !same_bits(sent.first(size), shard_of(version->second, server))) {
+  if (version == versions_.end()) return cat("promise 2: there is no version ", head.version);
+  const std::span<const float> exact = shard_of(version->second, server);
+  if (head.format.has_exact && (sent.size() < size || !same_bits(sent.first(size), exact))) {
     return cat("promise 2: server ", server, " sends other parameters than those of version ",
                head.version);
   }
-  return {};
+  if (head.format.view == 0) return {};
+  return views_.served({cuts_[server], exact}, parts_of(server), head, payload);
 }
 
 std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t index) {

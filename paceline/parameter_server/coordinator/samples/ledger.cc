@@ -125,6 +125,11 @@ void Ledger::extend(const Epochs& epochs) {
   samples_ += epochs.last > samples_ ? std::min(rest, epochs.last - samples_) : rest;
 }
 
+bool Ledger::is_at_stop(const Epochs& epochs) const {
+  const std::uint64_t settled = applied_ + skipped_;
+  return settled > 0 && epochs.size > 0 && (settled % epochs.size == 0 || settled == epochs.last);
+}
+
 protocol::RunProgress Ledger::progress(const protocol::PolicyState& policy) const {
   return {.samples = applied_, .samples_skipped = skipped_, .settled = settled_, .policy = policy};
 }

@@ -60,6 +60,7 @@ class Ledger {
 
   // Adds the samples up to the next stop.
   void extend(const Epochs& epochs);
+  bool is_at_stop(const Epochs& epochs) const;  // Exactly the samples before a stop are settled.
 
   // Every lease ends with one of the next three calls. give_back() frees the batch for another
   // worker, because its push will never be applied.

@@ -1,0 +1,114 @@
+#include "paceline/parameter_server/coordinator/compression_choice.h"
+
+#include <algorithm>
+
+#include "paceline/algo/compression/quantizer.h"
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+
+namespace paceline::core::ps {
+
+// A host measures the path to the leader, so the first host has no figure of its own.
+std::optional<double> bandwidth_to_servers(const Machines& machines, WorkerId worker) {
+  const Machine* const own = machines.of(worker);
+  std::optional<double> slowest;
+  for (const Machine& other : machines.all()) {
+    if (own == nullptr || &other == own || other.servers.empty()) continue;
+    for (const Machine* end : {own, &other}) {
+      const auto measured = static_cast<double>(end->bytes_per_second);
+      if (measured > 0) slowest = std::min(slowest.value_or(measured), measured);
+    }
+  }
+  return slowest;
+}
+
+std::string bandwidth_text(double bytes_per_second) {
+  const double megabits = 8e-6 * bytes_per_second;
+  return cat(fixed(megabits, megabits < 10 ? 1 : 0), " Mbit/s");
+}
+
+protocol::Quantization CompressionChoice::choose(WorkerId worker, bool is_epoch_end) {
+  if (!options_.compression && !is_asynchronous_) return {};
+  const Compression type = options_.compression ? requested() : for_link(worker);
+  if (!is_quantized(type)) return {};
+  add_reason(stats_.pushes.differences,
+             {"quantization", cat("the run has quantized ", is_asynchronous_ ? "pushes and " : "",
+                                  "pulls to ", compression::to_string(type))});
+  // The main script may save its model after any step. After an epoch, all scripts may validate it,
+  // and must come to the same decisions.
+  const bool is_script = options_.stream_unit == StreamUnit::Batches;
+  protocol::Quantization choice{
+      .type = type,
+      .is_synchronous = !is_asynchronous_,
+      .needs_exact = is_script && (is_epoch_end || worker == machines_.main())};
+  if (!options_.compression) choice.local_servers = machines_.of(worker)->servers;
+  return choice;
+}
+
+Compression CompressionChoice::requested() {
+  ByteCounts& bytes = stats_.bytes;
+  bytes.compression = *options_.compression;
+  if (bytes.compression_reason.empty()) {
+    bytes.compression_reason =
+        cat(is_asynchronous_ ? "pushes and " : "", "pulls use ",
+            compression::to_string(bytes.compression), " on all links, as sync.compression asks");
+  }
+  return bytes.compression;
+}
+
+Compression CompressionChoice::for_link(WorkerId worker) {
+  constexpr double kMaxShare = 0.05;     // Part of a step that float32 transfers may take.
+  constexpr double kMinSeconds = 0.005;  // Shorter transfers vanish in a step's other overheads.
+  constexpr double kFastLink = 2e9;      // Bytes per second at which quantizing saves no time.
+  const std::optional<double> bandwidth = bandwidth_to_servers(machines_, worker);
+  if (!bandwidth) return Compression::Float32;
+  const auto model_bytes = static_cast<double>(sizeof(float) * stats_.model.parameter_count);
+  const double seconds = transfers_per_step() * model_bytes / *bandwidth;
+  ByteCounts& bytes = stats_.bytes;
+  if (*bandwidth > kFastLink || seconds < std::max(kMinSeconds, kMaxShare * step_seconds(worker))) {
+    slow_links_.erase(worker);
+    if (slow_links_.empty()) {
+      bytes.compression = Compression::Float32;
+      bytes.compression_reason = "pushes and pulls use float32, because the links are fast enough";
+    }
+    return Compression::Float32;
+  }
+  if (slow_links_.empty()) {
+    bytes.compression = compression::kDefaultQuantization;
+    bytes.compression_reason =
+        cat("pushes and pulls use ", compression::to_string(bytes.compression),
+            " on slow links: float32 would cost ", name_of(stats_, worker), " ",
+            fixed(1000 * seconds, 0), " ms per step at the measured ", bandwidth_text(*bandwidth),
+            ". --set sync.compression=float32 turns that off");
+  }
+  slow_links_.insert(worker);
+  return compression::kDefaultQuantization;
+}
+
+// The fastest step only gets shorter, so the choice does not go back and forth. A guess bounds the
+// first steps, which may include a long warm-up.
+double CompressionChoice::step_seconds(WorkerId worker) {
+  constexpr Duration kGuess = std::chrono::seconds(1);
+  constexpr std::uint64_t kWarmUpSteps = 3;
+  const WorkerStats& measured = stats_.workers[worker.value];
+  if (measured.compute == Duration::zero()) return to_seconds(kGuess);
+  Duration& fastest = fastest_step_.try_emplace(worker, measured.compute).first->second;
+  fastest = std::min(fastest, measured.compute);
+  return to_seconds(measured.steps < kWarmUpSteps ? std::min(fastest, kGuess) : fastest);
+}
+
+// A worker waits for its push and its pull. Many workers also queue on the servers' links.
+double CompressionChoice::transfers_per_step() const {
+  double remote_workers = 0;
+  double server_hosts = 0;
+  for (const Machine& machine : machines_.all()) {
+    if (!machine.servers.empty()) {
+      ++server_hosts;
+    } else if (machine.is_present) {
+      remote_workers += machine.workers;
+    }
+  }
+  return std::max(2.0, remote_workers / server_hosts);
+}
+
+}  // namespace paceline::core::ps

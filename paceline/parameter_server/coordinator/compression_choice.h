@@ -1,0 +1,45 @@
+#pragma once
+
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+
+#include "paceline/core/machines.h"
+#include "paceline/core/run_stats.h"
+#include "paceline/parameter_server/coordinator/options.h"
+
+namespace paceline::core::ps {
+
+// Returns the bytes per second between a worker and its slowest server on another host. Returns
+// null if it has no such server, or if no host has measured that link.
+std::optional<double> bandwidth_to_servers(const Machines& machines, WorkerId worker);
+std::string bandwidth_text(double bytes_per_second);  // "940 Mbit/s"
+
+// Chooses which workers quantize their pushes and pulls, and records the reason in the statistics.
+// Each host measures its link when it joins, so the choice is ready for the first step.
+class CompressionChoice {
+ public:
+  // All references outlive the choice.
+  CompressionChoice(const CoordinatorOptions& options, const Machines& machines, RunStats& stats,
+                    bool is_asynchronous)
+      : options_(options), machines_(machines), stats_(stats), is_asynchronous_(is_asynchronous) {}
+
+  // Call it for each release. `is_epoch_end` says that the worker gets an epoch's last weights.
+  protocol::Quantization choose(WorkerId worker, bool is_epoch_end);
+
+ private:
+  Compression requested();
+  Compression for_link(WorkerId worker);
+  double step_seconds(WorkerId worker);
+  double transfers_per_step() const;
+
+  const CoordinatorOptions& options_;
+  const Machines& machines_;
+  RunStats& stats_;
+  bool is_asynchronous_;
+  std::map<WorkerId, Duration> fastest_step_;
+  std::set<WorkerId> slow_links_;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,84 @@
+#include "paceline/parameter_server/quantization/pull_decoder.h"
+
+#include <utility>
+
+#include "paceline/parameter_server/quantization/shard_codec.h"
+#include "paceline/parameter_server/shards.h"
+
+namespace paceline::core::ps {
+
+PullDecoder::PullDecoder(Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
+                         std::span<const protocol::Shard> shards)
+    : out_(out), pool_(pool) {
+  for (const protocol::Shard& shard : shards) {
+    shards_.push_back(
+        {parts_in(tensors, shard.begin, shard.begin + shard.count), shard.count * sizeof(float)});
+  }
+}
+
+Payload PullDecoder::decode(std::uint32_t server, const protocol::Parameters& head,
+                            const Payload& payload) {
+  Shard& shard = shards_[server];
+  const protocol::PullFormat& format = head.format;
+  pulled_bytes_ += size_of(payload);
+  plain_bytes_ += shard.plain_size;
+  if (!is_quantized(format.type)) shard.view = nullptr;
+  if (format.view == 0) return payload;
+
+  const std::size_t exact_size = format.has_exact ? shard.plain_size : 0;
+  const bool is_late = format.server_process == shard.server_process && format.view < shard.number;
+  if (is_late || size_of(payload) < exact_size) return nullptr;
+  Payload view =
+      next_view(shard, format, slice(payload, exact_size, size_of(payload) - exact_size));
+  if (!view) {
+    out_.send(server_node(server), protocol::Pull{head.incarnation, head.step, format.view});
+    return nullptr;
+  }
+  shard.server_process = format.server_process;
+  shard.number = format.view;
+  shard.view = view;
+  shard.exact = slice(payload, 0, exact_size);
+  return view;
+}
+
+Payload PullDecoder::next_view(const Shard& shard, const protocol::PullFormat& format,
+                               const Payload& encoded) {
+  if (shard.has(format.server_process, format.view)) return shard.view;
+  if (format.base == 0) return size_of(encoded) == shard.plain_size ? encoded : nullptr;
+  if (!shard.has(format.server_process, format.base) || !encoded) return nullptr;
+  const ShardCodec codec(format.type, shard.parts);
+  if (size_of(encoded) % codec.size() != 0) return nullptr;
+
+  // The compute thread and the cached model may still read the old view.
+  const MutablePayload view = pool_.take(shard.plain_size);
+  std::span<const float> base = floats(shard.view);
+  for (std::size_t at = 0; at < size_of(encoded); at += codec.size()) {
+    codec.decode(encoded->bytes().subspan(at, codec.size()), base, floats(view));
+    base = floats(view);
+  }
+  return view;
+}
+
+Payload PullDecoder::best_weights(std::uint32_t server, const protocol::PullFormat& format,
+                                  const Payload& payload) const {
+  const Shard& shard = shards_[server];
+  if (format.has_exact && size_of(payload) >= shard.plain_size)
+    return slice(payload, 0, shard.plain_size);
+  return shard.has(format.server_process, format.view) ? shard.view : nullptr;
+}
+
+std::vector<Payload> PullDecoder::take_exact() {
+  std::vector<Payload> exact;
+  for (Shard& shard : shards_) {
+    if (shard.exact) exact.push_back(std::exchange(shard.exact, nullptr));
+  }
+  if (exact.size() < shards_.size()) exact.clear();
+  return exact;
+}
+
+void PullDecoder::report_traffic(protocol::Progress& progress) {
+  progress.pulled_bytes = std::exchange(pulled_bytes_, 0);
+  progress.plain_pulled_bytes = std::exchange(plain_bytes_, 0);
+}
+
+}  // namespace paceline::core::ps

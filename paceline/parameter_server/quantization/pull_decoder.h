@@ -1,0 +1,55 @@
+#pragma once
+
+#include <cstdint>
+#include <span>
+#include <vector>
+
+#include "paceline/core/outbox.h"
+
+namespace paceline::core::ps {
+
+// The worker's side of quantized pulls (pull_encoder.h), for one incarnation.
+//
+// Invariant: the decoder adds a difference only to the view that the server has named as its base.
+// After a lost or overtaken message it asks for a whole view.
+class PullDecoder {
+ public:
+  // `out` and `pool` outlive the decoder.
+  PullDecoder(Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
+              std::span<const protocol::Shard> shards);
+
+  // Returns the float32 weights for the step, or null. Call it also for a cancelled step, because
+  // the next difference builds on its view.
+  Payload decode(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
+  // Returns the most precise float32 weights of a message that decode() has just taken, or null.
+  Payload best_weights(std::uint32_t server, const protocol::PullFormat& format,
+                       const Payload& payload) const;
+  // Returns the exact shards that came beside the last views, or nothing if one is missing.
+  std::vector<Payload> take_exact();
+
+  // Moves the counts of pulled bytes since the last call into the report.
+  void report_traffic(protocol::Progress& progress);
+
+ private:
+  struct Shard {
+    std::vector<ShardPart> parts;
+    std::size_t plain_size = 0;  // bytes
+    std::uint64_t server_process = 0;
+    std::uint64_t number = 0;
+    Payload view = {};
+    Payload exact = {};
+
+    bool has(std::uint64_t process, std::uint64_t wanted) const {
+      return view && server_process == process && number == wanted;
+    }
+  };
+  Payload next_view(const Shard& shard, const protocol::PullFormat& format, const Payload& encoded);
+
+  Outbox& out_;
+  BufferPool& pool_;
+  std::vector<Shard> shards_;
+  std::uint64_t pulled_bytes_ = 0;
+  std::uint64_t plain_bytes_ = 0;
+};
+
+}  // namespace paceline::core::ps

@@ -1,0 +1,119 @@
+#include <cmath>
+#include <numeric>
+
+#include <gmock/gmock.h>
+#include <gtest/gtest.h>
+
+#include "paceline/base/random.h"
+#include "paceline/parameter_server/quantization/pull_decoder.h"
+#include "paceline/parameter_server/quantization/quantized_push.h"
+#include "paceline/parameter_server/quantization/shard_codec.h"
+#include "paceline/parameter_server/shards.h"
+
+// The simulator tests pulls under faults (sim/quantization_test.cc).
+namespace paceline::core::ps::quantization_test {
+
+using ::testing::FloatNear;
+using ::testing::Pointwise;
+
+constexpr std::size_t kFloats = 303;
+
+// A trainer whose gradient the test sets. It first announces a wrong gradient, and withdraws that.
+struct Quantization : ::testing::Test, Trainer {
+  Quantization() {
+    Rng rng(1);
+    for (float& value : values) value = static_cast<float>(2 * rng.unit() - 1);
+  }
+
+  const TrainerInfo& info() const override { return model; }
+  void initial_parameters(std::span<float>) override {}
+  Result<BatchResult> compute_gradient(const BatchRequest& batch, ConstShards,
+                                       Shards gradient) override {
+    std::iota(gradient[0].begin(), gradient[0].end(), 1.0F);
+    batch.on_final(3);
+    batch.on_final(kFloats);
+    std::ranges::copy(values, gradient[0].begin());
+    batch.on_final(100);
+    return BatchResult{};
+  }
+
+  // Returns the gradient as the server decodes it.
+  std::vector<float> push(Compression type = Compression::Int4) {
+    const Compute compute{.count = 1,
+                          .parameters = {pool.take(kFloats * sizeof(float))},
+                          .heads = {{.push_compression = type}},
+                          .maker = maker};
+    const PushPart part = carry_out(compute, *this, false).parts.at(0);
+    pushed_bytes = size_of(part.payload);
+    const Payload decoded = decode_push(part.compression, part.payload, parts, pool).value();
+    return {floats(decoded).begin(), floats(decoded).end()};
+  }
+
+  HeapPool pool;
+  TrainerInfo model{{{"variance", {3}, TensorKind::Buffer}, {"weight", {200}}, {"bias", {100}}}};
+  std::vector<protocol::Shard> shards{{.count = kFloats}};
+  std::vector<ShardPart> parts = parts_in(model.tensors, 0, kFloats);
+  std::shared_ptr<PushMaker> maker =
+      make_push_maker({.shards = shards, .tensors = model.tensors, .pool = &pool}, nullptr).value();
+  std::vector<float> values = std::vector<float>(kFloats);
+  std::size_t pushed_bytes = 0;
+};
+
+TEST_F(Quantization, TheRoundingErrorsOfPushesDoNotAddUp) {
+  for (const auto& [type, bits] : {std::pair(Compression::Int4, 4U), {Compression::Int8, 8U}}) {
+    std::vector<float> error(kFloats);
+    for (int step = 0; step < 50; ++step) {
+      const std::vector<float> decoded = push(type);
+      for (std::size_t i = 0; i < kFloats; ++i) error[i] += decoded[i] - values[i];
+    }
+    EXPECT_THAT(error, ::testing::Each(FloatNear(0, 1.3F / static_cast<float>(1U << bits))));
+    EXPECT_EQ(error[0], 0) << "a buffer is exact";
+    EXPECT_EQ(pushed_bytes, 3 * 4 + 3 * (4 + 16 * bits));
+  }
+}
+
+TEST_F(Quantization, NeitherASpikeNorANaNReachesTheNextPush) {
+  const std::vector<float> usual = values;
+  for (const float factor : {1e6F, NAN}) {
+    for (float& value : values) value *= factor;
+    EXPECT_EQ(std::isnan(push().back()), std::isnan(factor));
+    values = usual;
+    EXPECT_THAT(push(), Pointwise(FloatNear(0.15F), usual));
+  }
+}
+
+TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
+  std::vector<float> view(kFloats, 1);
+  values[0] = 1e-9F;
+  view[5] = values[5] = -INFINITY;
+  std::vector<float> decoded = view;
+  const ShardCodec codec(Compression::Int4, parts);
+  std::vector<std::byte> bytes(codec.size());
+  ASSERT_TRUE(codec.encode_difference(values, view, bytes));
+  codec.decode(bytes, decoded, decoded);
+  EXPECT_EQ(decoded, view);
+  EXPECT_EQ(decoded[0], 1e-9F);
+  EXPECT_THAT(decoded, Pointwise(FloatNear(2.0F / 14), values));
+}
+
+TEST_F(Quantization, PayloadsOfAWrongSizeOrBaseAreRefused) {
+  EXPECT_FALSE(decode_push(Compression::Int4, pool.take(8), parts, pool));
+  Outputs outputs;
+  Outbox out;
+  out.begin({}, outputs);
+  PullDecoder decoder(out, pool, model.tensors, shards);
+  const auto decodes = [&](std::uint64_t process, std::uint64_t base, std::size_t size) {
+    const protocol::Parameters head{.format = {false, Compression::Int4, process, base + 1, base}};
+    return decoder.decode(0, head, copy_of(std::vector<std::byte>(size), pool)) != nullptr;
+  };
+  const std::size_t size = ShardCodec(Compression::Int4, parts).size();
+  EXPECT_FALSE(decodes(1, 0, size));
+  EXPECT_TRUE(decodes(1, 0, kFloats * sizeof(float)));
+  EXPECT_FALSE(decodes(1, 1, size - 1));
+  EXPECT_FALSE(decodes(1, 2, size)) << "a difference was lost";
+  EXPECT_FALSE(decodes(2, 1, size)) << "the server has restarted";
+  EXPECT_EQ(outputs.size(), 4U) << "each failure asks for a whole view";
+  EXPECT_TRUE(decodes(1, 1, size));
+}
+
+}  // namespace paceline::core::ps::quantization_test

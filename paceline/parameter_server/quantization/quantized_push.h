@@ -1,0 +1,22 @@
+#pragma once
+
+#include <memory>
+#include <span>
+
+#include "paceline/parameter_server/push/push.h"
+
+// Quantized pushes with error feedback (Seide et al. 2014). The worker adds the rounding error of
+// each push, its residual, to its next gradient. The server decodes a push when it arrives, and
+// keeps no state for that. So it holds, clips and applies all pushes alike, and a repeated push has
+// the same bytes.
+namespace paceline::core::ps {
+
+// Wraps a maker of float32 gradients. It quantizes the shards whose Parameters ask for that.
+std::shared_ptr<PushMaker> with_quantization(std::shared_ptr<PushMaker> plain,
+                                             const MakerOptions& options);
+
+// Returns the payload of a push in float32.
+Result<Payload> decode_push(Compression type, const Payload& payload,
+                            std::span<const ShardPart> parts, BufferPool& pool);
+
+}  // namespace paceline::core::ps
