@@ -84,6 +84,7 @@ nav:
           - explanation/synchronisation.md
           - explanation/gradient-codes.md
           - explanation/low-rank.md
+          - explanation/quantization.md
           - explanation/determinism.md
       - Measurements:
           - explanation/speedup.md

@@ -4,7 +4,7 @@
     PYTHONPATH=build/release/python .venv/bin/python bench/simulated/codes.py        a minute or two
 
 Shown: the time to an accuracy one point below bsp's last one, of bsp's time (geometric mean of the seeds),
-and the bytes pushed.
+and the bytes pushed and pulled.
 """
 
 import argparse
@@ -53,7 +53,7 @@ def main():
                 ratios.append(seconds_to(run, target) / seconds_to(other, target))
             mean = math.exp(sum(map(math.log, ratios)) / len(ratios))
             print(f"{outcome.policy:18}{mean:6.2f}{outcome.test_accuracy:8.4f}"
-                  f"{outcome.bytes['pushed'] / 1e6:7.0f} MB", flush=True)
+                  f"{sum(outcome.bytes.values()) / 1e6:7.0f} MB", flush=True)
 
 
 if __name__ == "__main__":
