@@ -47,7 +47,7 @@ std::vector<Option> table_options(launch::ConfigArgs& args) {
   return {{"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
           {"--epochs N", "Passes over the training set (for a table: 5 to 40, by its size)",
            &args.epochs},
-          {"--ignore COLUMN,...", "Columns that are no features, such as an ID", &args.ignore},
+          {"--ignore COLUMN,...", "Columns that are not features, such as an ID", &args.ignore},
           {"--task classification|regression", "The kind of target (inferred from its values)",
            &args.task}};
 }

@@ -21,7 +21,7 @@ bool rolls_back(const ClusterMap& map) {
 RunHistory history_of(const CoordinatorStart& start, std::uint64_t generation,
                       std::shared_ptr<const Checkpoint> resume, std::optional<RunStats> before) {
   for (Failure loss : before ? start.losses : std::vector<Failure>{}) {
-    if (start.has_trained) loss.at = before->now - before->started;
+    loss.at = start.has_trained ? loss.at - before->started : Time{};
     add_failure(*before, std::move(loss));
   }
   return {.resume = std::move(resume),

@@ -182,6 +182,8 @@ void choose_main_worker(ClusterMap& map, const Reports& reports) {
            (report == nullptr || report->state != WorkerReport::State::Gone);
   };
   const auto choose_on = [&](const Host& host) {
+    // A new leader does not know yet whether the scripts of other hosts have ended.
+    if (host.id != map.leader && reports.of(host.id) == nullptr) return false;
     for (std::uint32_t local = 0; local < host.offer.workers; ++local) {
       if (!is_usable(host, host.first_worker + local)) continue;
       map.main_worker = host.first_worker + local;

@@ -145,7 +145,7 @@ struct CoordinatorStart {
   std::vector<Machine> machines = {};
   Time lease = Time::max();  // See LeaseRenewed.
   bool has_trained = false;  // The first step lies in the past, so no quorum is needed.
-  // The losses that ended the former coordinator, for RunHistory::before.
+  // The losses that ended the former coordinator, with times of this host's clock.
   std::vector<Failure> losses = {};
   std::uint64_t reached = 0;  // See RunHistory::reached.
 };

@@ -22,7 +22,7 @@ void request_stop(ClusterMap& map, const RunEnd& end) {
   if (!map.stopping || (is_urgent && !is_stop_request(map.stopping->exit_code))) map.stopping = end;
 }
 
-Failure failure_from(const Loss& loss) {
+Failure failure_from(const Loss& loss, Time now) {
   const Death& death = loss.death;
   return {.node = loss.node,
           .cause = death.signal != 0      ? FailureCause::Signal
@@ -30,7 +30,8 @@ Failure failure_from(const Loss& loss) {
                                           : FailureCause::Silence,
           .signal = static_cast<int>(death.signal),
           .exit_code = static_cast<int>(death.exit_code),
-          .text = death.cause};
+          .text = death.cause,
+          .at = now};
 }
 
 }  // namespace
@@ -237,7 +238,7 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
     due = restarts_.after_death(*due, has_asked ? kSigKill : static_cast<int>(loss.death.signal));
     if (!due) return false;
   }
-  coordinator_.add_loss(failure_from(loss));
+  coordinator_.add_loss(failure_from(loss, parts_.turn.now));
   const std::uint64_t generation = map.generation;
   next_coordinator(map, needs_generation, *due);
   parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,
