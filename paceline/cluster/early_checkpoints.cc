@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <utility>
 
 #include "paceline/cluster/hosts.h"
 
@@ -34,8 +35,13 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
   Turn& turn = parts_.turn;
   if (!unsaved_ || unsaved_->written != stats->checkpoints.written) {
     const bool is_first = !unsaved_;
-    unsaved_ = {turn.now, stats->checkpoints.written, stats->samples.applied, is_first};
+    unsaved_ = {turn.now, stats->checkpoints.written, stats->samples.applied};
+    if (is_first) began_ = turn.now;
   }
+  constexpr int kGrowth = 4;
+  const bool is_outgrown = map.engine == Engine::ParameterServer &&
+                           turn.now - began_ >= kGrowth * (unsaved_->since - began_);
+  if (unsaved_->since == began_ || is_outgrown) unsaved_->is_exposed = true;
   const auto holds = [&](const Host& host) { return has_model(map, host, *stats); };
   if (std::ranges::count_if(map.hosts, holds) > 1) {
     shared_at_ = turn.now;
@@ -49,8 +55,7 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
   const Duration wait =
       kWaitForAParameter * static_cast<std::int64_t>(stats->model.parameter_count);
   if (!turn.has_come(unsaved_->since + std::max(kLeastWait, wait))) return;
-  unsaved_->is_exposed = false;
-  parts_.children.tell(kCoordinator, SaveNow{});
+  if (!std::exchange(unsaved_->has_asked, true)) parts_.children.tell(kCoordinator, SaveNow{});
 }
 
 }  // namespace paceline::core::agent

@@ -204,7 +204,7 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
 @pytest.mark.full
 @pytest.mark.parametrize("hosts", [4], indirect=True)
 def test_a_coded_run_outlasts_a_frozen_host_a_dead_master_and_a_master_that_leaves(hosts, tmp_path):
-    """The only checkpoint is the early one."""
+    """The run has only its early checkpoints."""
     settings = ["optimizer.name=adam", "optimizer.lr=0.001", "run.checkpoint_every=3600", "cluster.lost_after=60"]
     run = OpenRun(hosts, tmp_path, "--code", "lowrank(frc:s=1)", "--min-machines", 4, *(f"--set={each}" for each in settings))
     for i in (1, 2, 3):
