@@ -17,6 +17,19 @@ Stop servers_disagree() {
           .successor = Successor::Generation};
 }
 
+// A code tolerates stragglers, so a new coordinator need not wait for them either. It waits only
+// for a spare worker that could fill a gap, because that worker would soon cause another change.
+bool has_workers_for_code(const Strategy& strategy, const Roster& roster) {
+  if (!strategy.group()) return false;
+  const CodeGroup& group = *strategy.group();
+  if (roster.ready_count() >= group.workers().size()) return true;
+  const auto is_awaited_spare = [&](WorkerId id) {
+    return roster.is_awaited(id) && !group.has(id);
+  };
+  return group.works_with(roster.ready_workers()) &&
+         std::ranges::none_of(roster.machines().present_workers(), is_awaited_spare);
+}
+
 }  // namespace
 
 Startup::Startup(Parts parts)
@@ -77,6 +90,7 @@ void Startup::left(WorkerId worker) {
 
 Startup::Outcome Startup::advance() {
   if (!roster_.all_initialised()) return Waiting{};
+  if (recovery_.have_servers_trained() && has_workers_for_code(strategy_, roster_)) return begin();
   if (recovery_.awaits_workers() && out_.now() - waits_since_ < kRejoin) {
     return Waiting{};
   }

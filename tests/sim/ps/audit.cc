@@ -95,6 +95,8 @@ std::string Audit::follow_fallback(const protocol::Message& message) {
 
 void Audit::see_generation(const core::agent::ClusterMap& before, Site leader) {
   if (before.generation != scenario_.run.history.generation) return;
+  // Such servers have only what the workers and the disks gave them. The RestoreChecker sees to it.
+  if (before.stage == core::agent::Stage::Restoring) return;
   keeper_ = leader;
   for (std::uint32_t shard = 0; shard < before.shards.size(); ++shard) {
     if (!is_server_healthy(before, shard)) keeper_.reset();
