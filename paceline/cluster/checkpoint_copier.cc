@@ -1,5 +1,6 @@
 #include "paceline/cluster/checkpoint_copier.h"
 
+#include <tuple>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -7,8 +8,10 @@
 namespace paceline::core::agent {
 
 std::optional<HostId> copy_holder(const ClusterMap& map) {
-  const auto rank = [](const Host& host) {
-    return std::pair(!host.is_disk_full, !host.offer.address.empty());
+  const Host* const leader = map.find(map.leader);
+  const auto rank = [&](const Host& host) {
+    const bool is_other_machine = leader == nullptr || host.offer.name != leader->offer.name;
+    return std::tuple(!host.is_disk_full, is_other_machine, !host.offer.address.empty());
   };
   const Host* best = nullptr;
   for (const Host& host : map.hosts) {

@@ -22,7 +22,7 @@ bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
     return true;
   if (stats == nullptr) return false;
   std::optional<SavedProgress> beyond = stats->checkpoints.awaits_beyond;
-  if (map.is_cut_short()) {
+  if (!map.wants_checkpoints()) {
     for (const auto& [id, wait] : std::exchange(waits_, {})) {
       parts_.turn.notify(cat(name_of(map, id),
                              " has a newer checkpoint than this machine. To use it, resume there"));
@@ -34,7 +34,7 @@ bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
   if (source == nullptr || source->presence == Presence::Lost) fetching_.reset();
   if (beyond && !fetching_) {
     beyond->raise_to(own);
-    search(map, *beyond);
+    search(map, *beyond, stats->last_applied - stats->started);
   }
   if (!beyond && stats->training) waits_.clear();
   return false;
@@ -70,6 +70,7 @@ bool CheckpointSearch::finish_fetch(ClusterMap& map, bool is_awaited) {
   }
   const Time now = parts_.turn.now;
   Wait& wait = waits_.try_emplace(from, Wait{now}).first->second;
+  if (wait.retry_at == Time{}) wait.since = now;  // The fetch may have been long.
   wait.retry_at = now + parts_.options.election_timeout;
   const bool is_final = progress.error().code != Code::Unavailable ||
                         now >= wait.since + parts_.options.rejoin_timeout;
@@ -77,10 +78,23 @@ bool CheckpointSearch::finish_fetch(ClusterMap& map, bool is_awaited) {
   return false;
 }
 
-// The hosts that are present come first, because they may be lost too while the run waits.
-void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond) {
-  Turn& turn = parts_.turn;
+// Returns how long the run waits for a lost host. A lost master's checkpoint may be a single push
+// ahead of the workers. So a long wait must not exceed the time to train the difference again.
+Duration CheckpointSearch::wait_limit(const ClusterMap& map, const Host& host,
+                                      const SavedProgress& beyond, Duration trained) const {
+  constexpr Duration kShortWait = std::chrono::seconds(60);
+  if (map.is_cut_short()) return {};
   const Duration limit = parts_.options.rejoin_timeout;
+  const std::uint64_t offered = host.offer.checkpoint.weights;
+  if (map.stage != Stage::Restoring || beyond.weights == 0 || offered <= beyond.weights)
+    return limit;
+  const double missing = 1 - static_cast<double>(beyond.weights) / static_cast<double>(offered);
+  return std::min(limit, std::max(kShortWait, from_seconds(missing * to_seconds(trained))));
+}
+
+// The hosts that are present come first, because they may be lost too while the run waits.
+void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond, Duration trained) {
+  Turn& turn = parts_.turn;
   const auto has_newer_state = [&](const Host& host) {
     return offered_checkpoint(host).optimizer > beyond.optimizer;
   };
@@ -94,8 +108,12 @@ void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond) {
   for (Host& host : map.hosts) {
     if (!offered_checkpoint(host).exceeds(beyond)) continue;
     const Wait wait = waits_.try_emplace(host.id, Wait{turn.now}).first->second;
+    const Duration limit = wait_limit(map, host, beyond, trained);
     if (host.presence == Presence::Lost && turn.has_come(wait.since + limit)) {
-      give_up(map, host, cat("it has not come back within ", fixed(to_seconds(limit), 0), " s"));
+      give_up(map, host,
+              map.is_cut_short()
+                  ? "the run is ending. To use it, resume there"
+                  : cat("it has not come back within ", fixed(to_seconds(limit), 0), " s"));
       continue;
     }
     waits[host.id] = wait;
@@ -107,6 +125,7 @@ void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond) {
   const std::string name = name_of(map, best->id);
   if (best->presence == Presence::Lost) {
     if (std::exchange(wait.is_announced, true)) return;
+    const Duration limit = wait_limit(map, *best, beyond, trained);
     turn.notify(cat("no worker has the newest model. The run waits up to ",
                     fixed(to_seconds(wait.since + limit - turn.now), 0), " s for ", name,
                     ", which has a checkpoint (cluster.rejoin_timeout)"));

@@ -35,7 +35,10 @@ class CheckpointSearch {
 
   void list_checkpoints(ClusterMap& map);
   bool finish_fetch(ClusterMap& map, bool is_awaited);
-  void search(ClusterMap& map, const SavedProgress& beyond);
+  // `trained` is the length of the training so far.
+  void search(ClusterMap& map, const SavedProgress& beyond, Duration trained);
+  Duration wait_limit(const ClusterMap& map, const Host& host, const SavedProgress& beyond,
+                      Duration trained) const;
   void give_up(const ClusterMap& map, Host& host, const std::string& why);
 
   Parts parts_;

@@ -56,7 +56,7 @@ std::vector<Machine> ClusterMap::machines(HostId here) const {
     machine.id = host.id;
     if (main_worker - host.first_worker < host.offer.workers) machine.main_worker = main_worker;
     machine.is_trusted = host.is_trusted;
-    if (!is_cut_short())
+    if (wants_checkpoints())
       machine.checkpoint = host.id == here ? host.offer.checkpoint : offered_checkpoint(host);
     for (std::uint32_t index = 0; index < shards.size(); ++index) {
       if (shards[index] == host.id) machine.servers.push_back(index);

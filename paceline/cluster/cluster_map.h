@@ -125,8 +125,10 @@ struct ClusterMap {
   const Host* find_key(const std::string& key) const;
   // Returns where the node belongs. It returns null if that host is lost or expelled.
   std::optional<HostId> host_of(NodeId node) const;
-  // Somebody has stopped the run, or it has failed. It then waits for no checkpoint.
+  // Somebody has stopped the run, or it has failed.
   bool is_cut_short() const { return stopping && stopping->exit_code != ExitCode::Ok; }
+  // Such a run fetches a checkpoint only if it has lost its servers, and has nothing else to save.
+  bool wants_checkpoints() const { return !is_cut_short() || stage == Stage::Restoring; }
   // Describes the hosts to a coordinator on the host `here`.
   std::vector<Machine> machines(HostId here) const;
   bool operator==(const ClusterMap&) const = default;

@@ -2,9 +2,9 @@
 
 #include <algorithm>
 #include <chrono>
-#include <utility>
 
 #include "paceline/cluster/hosts.h"
+#include "paceline/core/batch_split.h"
 
 namespace paceline::core::agent {
 namespace {
@@ -12,7 +12,7 @@ namespace {
 // Ten times what a parameter and Adam's two moments need at 200 MB/s.
 constexpr Duration kWaitForAParameter = std::chrono::nanoseconds(600);
 // Scripts end at about the same time, and the final model follows. That needs no checkpoint.
-constexpr Duration kLeastWait = std::chrono::seconds(1);
+constexpr Duration kMinWait = std::chrono::seconds(1);
 
 bool has_model(const ClusterMap& map, const Host& host, const RunStats& stats) {
   if (host.presence != Presence::Active || (!host.is_trusted && map.engine != Engine::Lockstep))
@@ -35,7 +35,7 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
   Turn& turn = parts_.turn;
   if (!unsaved_ || unsaved_->written != stats->checkpoints.written) {
     const bool is_first = !unsaved_;
-    unsaved_ = {turn.now, stats->checkpoints.written, stats->samples.applied};
+    unsaved_ = {turn.now, stats->checkpoints.written};
     if (is_first) began_ = turn.now;
   }
   constexpr int kGrowth = 4;
@@ -45,17 +45,19 @@ void EarlyCheckpoints::advance(const ClusterMap& map, const RunStats* stats) {
   const auto holds = [&](const Host& host) { return has_model(map, host, *stats); };
   if (std::ranges::count_if(map.hosts, holds) > 1) {
     shared_at_ = turn.now;
-  } else if (shared_at_ && turn.has_come(*shared_at_ + kLeastWait)) {
+  } else if (shared_at_ && turn.has_come(*shared_at_ + kMinWait)) {
     shared_at_.reset();
     unsaved_->is_exposed = true;
   }
   const bool has_had_others = map.next_host > kFirstHost + 1;
-  if (!has_had_others || !unsaved_->is_exposed || stats->samples.applied == unsaved_->applied)
-    return;
+  if (!has_had_others || !unsaved_->is_exposed || unsaved_->has_asked) return;
   const Duration wait =
       kWaitForAParameter * static_cast<std::int64_t>(stats->model.parameter_count);
-  if (!turn.has_come(unsaved_->since + std::max(kLeastWait, wait))) return;
-  if (!std::exchange(unsaved_->has_asked, true)) parts_.children.tell(kCoordinator, SaveNow{});
+  if (!turn.has_come(unsaved_->since + std::max(kMinWait, wait))) return;
+  const std::uint64_t positions = BatchSplit::of(stats->start).positions;
+  if (stats->samples.applied <= stats->checkpoints.newest.weights / positions) return;
+  unsaved_->has_asked = true;
+  parts_.children.tell(kCoordinator, SaveNow{});
 }
 
 }  // namespace paceline::core::agent

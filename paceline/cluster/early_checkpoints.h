@@ -28,7 +28,6 @@ class EarlyCheckpoints {
   struct Unsaved {
     Time since{};
     std::uint64_t written = 0;  // CheckpointStats::written at that time.
-    std::uint64_t applied = 0;  // SampleCounts::applied at that time.
     bool has_asked = false;
     bool is_exposed = false;  // One of those moments has come.
   };

@@ -30,6 +30,12 @@ std::set<HostId> well_connected_hosts(const ClusterMap& map) {
   return hosts;
 }
 
+bool has_room(const ClusterMap& map, HostId id, std::uint32_t server_hosts) {
+  constexpr std::uint64_t kBytesOfAParameter = 20;  // With Adam's moments, a push and a snapshot.
+  const std::uint64_t free = map.find(id)->offer.memory_bytes;
+  return free == 0 || map.parameter_count / server_hosts <= free / kBytesOfAParameter;
+}
+
 }  // namespace
 
 bool may_hold_shards(const ClusterMap& map, HostId id) {
@@ -57,7 +63,8 @@ std::vector<HostId> place_shards(const ClusterMap& map, const Options& options) 
   }
   const std::set<HostId> well_connected = well_connected_hosts(map);
   std::ranges::stable_sort(hosts, std::greater(), [&](HostId id) {
-    return std::tuple(id == map.leader, holds_a_shard(map, id), well_connected.contains(id));
+    return std::tuple(id == map.leader, holds_a_shard(map, id),
+                      has_room(map, id, options.server_hosts), well_connected.contains(id));
   });
   hosts.resize(std::min<std::uint64_t>({hosts.size(), options.server_hosts, count}));
   std::ranges::sort(hosts);  // So a change of leader among these hosts moves nothing.

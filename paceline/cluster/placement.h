@@ -20,8 +20,8 @@ bool may_hold_shards(const ClusterMap& map, HostId host);
 std::uint32_t wanted_shards(const Options& options);
 
 // Returns the host of each server. It chooses up to Options::server_hosts hosts that have workers:
-// first the leader, then those that have servers already, and then those with fast links. Without
-// such a host, the leader gets all servers.
+// first the leader, then those that have servers already, and then those with enough memory and
+// fast links. Without such a host, the leader gets all servers.
 std::vector<HostId> place_shards(const ClusterMap& map, const Options& options);
 
 // Returns one aggregator for each suitable host, or none in a small run. Few of them change place.

@@ -239,6 +239,9 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
     if (!due) return false;
   }
   coordinator_.add_loss(failure_from(loss, parts_.turn.now));
+  // This host's checkpoint may be damaged. Its entry must not hide a good copy on another host.
+  if (needs_generation && map.engine == Engine::ParameterServer && map.stage == Stage::Training)
+    map.find(parts_.self)->offer.checkpoint = {};
   const std::uint64_t generation = map.generation;
   next_coordinator(map, needs_generation, *due);
   parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,

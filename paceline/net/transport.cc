@@ -286,7 +286,10 @@ void Transport::Impl::dial_later_on_loop(NodeId peer, Dialer& dialer) {
   dialer.attempt = ++last_id_;
   const auto missing = std::ranges::count_if(
       peers_, [](const auto& each) { return each.second.dialer && !each.second.link; });
-  dialer.timer.expires_after(backoff_.pause(Clock::now() - dialer.outage_since, missing));
+  const Duration outage = Clock::now() - dialer.outage_since;
+  // A new coordinator waits only a moment for its workers, and each has just one link to it.
+  dialer.timer.expires_after(node == kCoordinator ? backoff_.pause(outage) / 2
+                                                  : backoff_.pause(outage, missing));
   dialer.timer.async_wait(
       [self = shared_from_this(), peer, attempt = dialer.attempt](const ErrorCode& cancelled) {
         if (!cancelled && self->dialer_of(peer, attempt) != nullptr) self->dial_on_loop(peer);

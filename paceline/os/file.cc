@@ -5,6 +5,7 @@
 #include <cstring>
 
 #include <fcntl.h>
+#include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/sendfile.h>
 #include <sys/stat.h>
@@ -22,6 +23,10 @@ Fd open_to_read(const fs::path& path) { return Fd(open(path.c_str(), O_RDONLY | 
 Fd open_to_append(const fs::path& path, Append how) {
   const int mode = how == Append::ToEmptied ? O_TRUNC : how == Append::ToEnd ? 0 : O_NONBLOCK;
   return Fd(open(path.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | mode, 0644));
+}
+
+bool try_lock(const Fd& file) {
+  return flock(file.get(), LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK;
 }
 
 Fd open_in_memory() { return Fd(memfd_create("paceline-file", MFD_CLOEXEC)); }

@@ -20,6 +20,8 @@ enum class Append : std::uint8_t {
   WithoutWaiting,  // The call fails if the path is a pipe without a reader.
 };
 Fd open_to_append(const std::filesystem::path& path, Append how = Append::ToEnd);
+// The lock lasts while the file is open. Returns false only if another process has it.
+bool try_lock(const Fd& file);
 Fd open_in_memory();  // A new file without a name, which needs no disk.
 
 // Returns how many bytes it has written. Only a failure makes that fewer than all.

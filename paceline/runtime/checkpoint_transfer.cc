@@ -44,10 +44,17 @@ class Download {
 
  private:
   Result<std::string> request(const AskCheckpoint& piece) {
+    constexpr int kRetries = 3;
     constexpr Duration kQuick = std::chrono::milliseconds(500);
     if (!fetch_.is_urgent) link_.sleep((CheckpointReceiver::kBackgroundShare - 1) * took_);
-    const Time began = link_.now();
+    Time began = link_.now();
     Result<std::string> answer = link_.ask(piece);
+    // One broken connection must not throw away a long copy.
+    for (int retries = piece.offset > 0 ? kRetries : 0; !answer && retries > 0; --retries) {
+      link_.sleep(std::chrono::seconds(2));
+      began = link_.now();
+      answer = link_.ask(piece);
+    }
     if (!answer) return fail(Code::Unavailable, answer.error().what);
     took_ = link_.now() - began;
     const bool grows = fetch_.is_urgent || took_ < kQuick;

@@ -574,14 +574,18 @@ HostResult Host::result() {
   if (const std::string news = files_.watch(); !news.empty()) notice(news);
   const store::RunFolder folder = files_.folder();
   const bool has_led = exit_->has_led || membership_.owner.has_value();
-  if (files_.has_model() || !exit_->remote_model.empty()) {
+  checkpoint_fetch_ = {};  // It writes into the same folder.
+  // Only a complete run is certain to have saved a newer model than this host's workers had.
+  const std::optional<agent::RunEnd>& end = agent_.latest_map().ended;
+  if (files_.has_model() || (end && end->exit_code == ExitCode::Ok)) {
     std::error_code error;
     std::filesystem::remove_all(folder.cached_model(), error);
   } else {
     const auto adopted = store::adopt_cached_model(folder.cached_model(), folder.checkpoints(),
                                                    options_.config.unit());
     if (!adopted) notice(to_string(adopted.error()));
-    if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok) {
+    if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok &&
+        exit_->remote_model.empty()) {
       notice(cat("this machine's newest model is in ", adopted->string()));
     }
   }

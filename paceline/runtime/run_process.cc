@@ -155,10 +155,15 @@ void RunProcess::log(core::Level level, const std::string& text) {
 }
 
 std::function<Status(const core::Save&)> RunProcess::model_cache() {
-  if (job_.local != 0) return nullptr;  // One copy for each host is enough.
+  if (!job_.is_open) return nullptr;  // No other host could use the copy.
   return [this](const core::Save& save) -> Status {
     std::error_code error;
     std::filesystem::create_directory(folder().cached_model(), error);
+    // One copy for each host is enough.
+    const os::Fd lock = os::open_to_read(folder().cached_model());
+    if (!os::try_lock(lock) ||
+        store::newest_progress(folder().cached_model()).value_or(0) >= save.checkpoint.samples)
+      return {};
     const auto path = store::write_checkpoint(folder().cached_model(), save, config_.unit());
     if (!path) {
       log(core::Level::Warning, to_string(path.error()));

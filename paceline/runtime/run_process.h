@@ -92,8 +92,7 @@ class RunProcess {
 
   Time now() const { return loop_->now(); }  // Any thread may call this.
 
-  // A worker with Job::caches_model writes its model with this function, when the agent asks for
-  // it. Other processes get null.
+  // A worker writes its copy of the model with this function. It is null in a closed run.
   std::function<Status(const core::Save&)> model_cache();
   // Fails if this host cannot hold its workers, and warns if it may not. The job fills in the
   // counts of `load`.

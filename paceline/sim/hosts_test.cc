@@ -52,6 +52,30 @@ TEST(Hosts, ARunWithoutWorkersWaitsForAMachineThatReboots) {
   }
 }
 
+// The leader has no worker, so the only machine that trains also has the servers.
+TEST(Hosts, ALeaderWithoutWorkersKeepsTheModelOfAMasterThatLeaves) {
+  for (const bool is_stopped : {false, true}) {
+    TestScenario scenario;
+    scenario.hosts = {{.workers = 0}, {}, {.joins = seconds(40)}};
+    scenario.speeds = {{.step = seconds(1)}};
+    scenario.run.samples = 30;
+    scenario.run.optimizer.name = "adam";
+    scenario.run.timeouts.rejoin = seconds(60);
+    scenario.host_faults = {{HostFault::Kind::Leave, 1, seconds(10), {}, true}};
+    if (is_stopped)
+      scenario.faults = {{.kind = Fault::Kind::Stop, .node = kCoordinator, .at = seconds(20)}};
+    scenario.may_fail = is_stopped;
+    core::SavedProgress saved;
+    const auto on_save = [&](const core::Save& save) { saved = save.checkpoint.saved_progress(); };
+    const SimResult result = run(scenario, {.saved = on_save});
+    EXPECT_EQ(result.failure, "");
+    EXPECT_EQ(result.exit_code, is_stopped ? 130 : 0) << result.why;
+    EXPECT_GE(saved.optimizer, is_stopped ? 8U : 30U);
+    EXPECT_EQ(result.stats.now < seconds(21), is_stopped);
+    EXPECT_THAT(result.stats.pushes.differences, IsEmpty());
+  }
+}
+
 // The first seeds of `paceline-swarm --hosts`.
 TEST(Hosts, KeepEveryPromiseUnderFaults) {
   std::uint64_t complete = 0;

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import signal
 import sys
 
@@ -296,15 +297,18 @@ def test_only_one_side_of_a_cut_trains_when_a_host_changes_sides(hosts, tmp_path
 
 @pytest.mark.full
 def test_the_run_takes_the_checkpoint_of_a_host_that_has_rebooted(hosts, tmp_path):
-    """Only host 0 has trained, because the other scripts start slowly."""
+    """Only host 0 has trained, because the other scripts start slowly. The other hosts cannot write checkpoints, so they have no copy."""
     slow = """
 import pathlib, sys, time
 while pathlib.Path.cwd().name != "0" and not pathlib.Path(sys.argv[1], "started").exists():
     time.sleep(0.1)
 """
     run = OpenRun(hosts, tmp_path, "--set", "run.checkpoint_every=1", "--set", "cluster.rejoin_timeout=600", script=slow + SCRIPT)
-    run.admit(1)
-    run.admit(2)
+    for i in (1, 2):
+        run.admit(i)
+        run.wait_for("its folder", (run.run_folder(i) / "processes.json").exists)
+        shutil.rmtree(run.run_folder(i) / "checkpoints")
+        (run.run_folder(i) / "checkpoints").touch()
 
     def checkpoints():
         return {int(path.stem.removeprefix("update-")) for path in run.run_folder(0).glob("checkpoints/update-*[0-9].json")}

@@ -295,7 +295,15 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
 // A run that restores its model first finishes that, so that it can save the model.
 void Coordinator::end_if_no_worker_is_left() {
   if (!last_death_ || restore_) return;
-  if (!roster_.all_ended() || (training_ && roster_.machines().may_regain_workers())) return;
+  // A leader without workers of its own has got the servers from a machine that may come back.
+  const auto is_idle_leader = [](const Machine& each) {
+    return each.is_local && each.workers == 0;
+  };
+  const bool may_wait = training_
+                            ? roster_.machines().may_regain_workers()
+                            : options_.history.restores &&
+                                  std::ranges::any_of(roster_.machines().all(), is_idle_leader);
+  if (!roster_.all_ended() || may_wait) return;
   const Failure* const known = failures_.last_of_a_worker();
   const Failure& named = known != nullptr ? *known : *last_death_;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
@@ -394,7 +402,7 @@ void Coordinator::tick() {
   } else if (restore_) {
     advance_restore();
   } else {
-    follow(startup_->tick(requested_.has_value()));
+    follow(startup_->tick(requested_));
   }
   if (code_watch_ && !training_->ending()) {
     if (const auto regroup = code_watch_->tick(training_->expects_push())) return finish(*regroup);

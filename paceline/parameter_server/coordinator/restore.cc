@@ -81,10 +81,10 @@ bool Restore::awaits_checkpoint(std::uint64_t weights) {
 void Restore::give_up_if_late() {
   const Time now = parts_.out.now();
   if (now - std::exchange(advanced_, now) > kFrozen) waits_since_ = now;
-  const Duration patience = parts_.options.timeouts.silence;
+  const Duration timeout = parts_.options.timeouts.silence;
   // A script that has not joined by now is still starting, and has no weights.
-  if (now - waits_since_ > patience) awaited_.clear();
-  if (fetch_ && now - waits_since_ > 2 * patience) reject(fetch_->worker, "it does not send them");
+  if (now - waits_since_ > timeout) awaited_.clear();
+  if (fetch_ && now - waits_since_ > 2 * timeout) reject(fetch_->worker, "it does not send them");
 }
 
 // ---- the weights of a worker ----

@@ -21,9 +21,8 @@ namespace paceline::core::ps {
 // gives up on it (cluster/checkpoint_search.h).
 //
 // Invariants:
-//   (1) no worker that has answered, and no checkpoint in the map, has a newer part than the
-//   result; (2) it waits Timeouts::silence for the offers, and twice as long for each piece of the
-//   weights.
+//   (1) no worker that has answered, and no listed checkpoint, is newer than the result;
+//   (2) it waits Timeouts::silence for the offers, and twice as long for each piece of weights.
 class Restore {
  public:
   struct Parts {

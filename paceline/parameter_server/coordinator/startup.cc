@@ -160,7 +160,25 @@ Stop Startup::give_up() const {
           .successor = lacks_servers ? Successor::Generation : Successor::None};
 }
 
-Startup::Outcome Startup::tick(bool is_stopping) {
+// New servers need a worker's description of the model. A run that will not train again need not
+// wait for that, because the coordinator has the restored model and saves it.
+std::optional<Stop> Startup::give_up_restored_run(const std::optional<Stop>& requested) {
+  if (!options_.history.restores || roster_.has_model()) return std::nullopt;
+  if (requested && requested->exit_code != ExitCode::Ok) return requested;
+  const bool have_all_ended = std::ranges::all_of(
+      roster_.machines().present_workers(), [&](WorkerId id) { return roster_.has_ended(id); });
+  if (!have_all_ended) {
+    rejoin_.reset();
+    return std::nullopt;
+  }
+  if (!rejoin_.holds(out_)) return failed_stop(cat("no worker is left", rejoin_.advice()));
+  start();
+  return std::nullopt;
+}
+
+Startup::Outcome Startup::tick(const std::optional<Stop>& requested) {
+  if (std::optional<Stop> stop = give_up_restored_run(requested)) return *stop;
+  const bool is_stopping = requested.has_value();
   const bool has_no_workers = roster_.machines().present_workers().empty();
   const bool may_rejoin = options_.history.term > 0 && has_no_workers && !is_stopping;
   if (may_rejoin && rejoin_.holds(out_)) {

@@ -48,11 +48,12 @@ class Startup {
 
   // Call it when a process has come or gone.
   Outcome advance();
-  // is_stopping: the run only saves its model, and needs no worker for that.
-  Outcome tick(bool is_stopping);
+  // With a `requested` stop, the run only saves its model, and needs no worker for that.
+  Outcome tick(const std::optional<Stop>& requested);
 
  private:
   std::optional<Outcome> await_quorum();  // Null: the machines are there.
+  std::optional<Stop> give_up_restored_run(const std::optional<Stop>& requested);
   Outcome begin();
   void regroup(CodeGroup group);
   void stop_awaiting_other_hosts();
