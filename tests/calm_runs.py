@@ -25,6 +25,7 @@ DELAYS = (
     r"waiting for the main script",
     r"the run waits for late workers",
     r"the network is too slow",
+    r"this run is slower than one machine",
     r".* has (said nothing|been silent) for ",
 )
 # These may have many consequences, so the run is not calm.

@@ -288,7 +288,7 @@ void Transport::Impl::dial_later_on_loop(NodeId peer, Dialer& dialer) {
       peers_, [](const auto& each) { return each.second.dialer && !each.second.link; });
   const Duration outage = Clock::now() - dialer.outage_since;
   // A new coordinator waits only a moment for its workers, and each has just one link to it.
-  dialer.timer.expires_after(node == kCoordinator ? backoff_.pause(outage) / 2
+  dialer.timer.expires_after(peer == kCoordinator ? backoff_.pause(outage) / 2
                                                   : backoff_.pause(outage, missing));
   dialer.timer.async_wait(
       [self = shared_from_this(), peer, attempt = dialer.attempt](const ErrorCode& cancelled) {

@@ -49,9 +49,13 @@ Json layer_json(const core::LayerStats& layer) {
           {"bytes", sizeof(float) * layer.floats}};
 }
 
-Json bytes_json(const store::RunSpec& config, const core::ByteCounts& bytes) {
+Json bytes_json(const store::RunSpec& config, const core::RunStats& stats) {
+  const core::ByteCounts& bytes = stats.bytes;
   const auto saved = static_cast<std::int64_t>(bytes.plain - bytes.pushed - bytes.pulled);
-  const bool may_save = config.code.scheme != "none" || is_quantized(bytes.compression);
+  const bool has_quantized =
+      std::ranges::count(stats.pushes.differences, "quantization", &core::Difference::kind) > 0;
+  const bool may_save =
+      config.code.scheme != "none" || is_quantized(bytes.compression) || has_quantized;
   return {{"pushed", bytes.pushed},
           {"pulled", bytes.pulled},
           {"saved", may_save ? Json(saved) : Json()}};
@@ -367,7 +371,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["code"] = config.code.scheme;
   out["compression"] = lockstep ? Json() : Json(compression::to_string(stats.bytes.compression));
   out["compression_reason"] = or_null(stats.bytes.compression_reason);
-  out["bytes"] = bytes_json(config, stats.bytes);
+  out["bytes"] = bytes_json(config, stats);
   out["layers"] = list_of(stats.model.layers, layer_json);
   out["batches"] = batches_of(config, stats);
   out["samples"] = or_null(samples_of(config, stats));

@@ -226,9 +226,10 @@ if paceline.is_main():
 
 
 @pytest.mark.parametrize("engine", [pytest.param(("--sync", "asp"), marks=pytest.mark.full), ("--code", "uncoded")], ids=["policy", "code"])
-def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, engine):
+def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, monkeypatch, engine):
     _, summary, weights = run(tmp_path, SAVES_EARLY, "-n", 1, "--set", "sync.compression=int4", engine=engine)
     assert torch.equal(torch.load(tmp_path / "own.pt")["weight"], weights["weight"])
     assert summary["compression"] == "int4" and summary["verdict"] == "different"
-    alone = runpy.run_path(str(tmp_path / "train.py"))["model"].weight
+    monkeypatch.chdir(tmp_path)
+    alone = runpy.run_path("train.py")["model"].weight
     assert 1e-6 < (weights["weight"] - alone).abs().max() < 1e-2

@@ -153,8 +153,8 @@ void round_to(Precision type, std::span<float> values) {
 }
 
 std::string_view to_string(Compression compression) {
-  const auto index =
-      static_cast<std::size_t>(compression);  // It may come from a peer's statistics.
+  // The value may come from a peer's statistics.
+  const auto index = static_cast<std::size_t>(compression);
   return index < std::size(kNames) ? kNames[index] : "unknown";
 }
 

@@ -66,19 +66,22 @@ Compression CompressionChoice::for_link(WorkerId worker) {
   const double seconds = transfers_per_step() * model_bytes / *bandwidth;
   ByteCounts& bytes = stats_.bytes;
   if (*bandwidth > kFastLink || seconds < std::max(kMinSeconds, kMaxShare * step_seconds(worker))) {
-    slow_links_.erase(worker);
-    if (slow_links_.empty()) {
+    const bool is_news = slow_links_.erase(worker) > 0 || bytes.compression_reason.empty();
+    if (is_news && slow_links_.empty()) {
       bytes.compression = Compression::Float32;
       bytes.compression_reason = "pushes and pulls use float32, because the links are fast enough";
     }
     return Compression::Float32;
   }
   if (slow_links_.empty()) {
+    const bool has_remote_main_script = options_.stream_unit == StreamUnit::Batches &&
+                                        bandwidth_to_servers(machines_, machines_.main());
     bytes.compression = compression::kDefaultQuantization;
     bytes.compression_reason =
-        cat("pushes and pulls use ", compression::to_string(bytes.compression),
-            " on slow links: float32 would cost ", name_of(stats_, worker), " ",
-            fixed(1000 * seconds, 0), " ms per step at the measured ", bandwidth_text(*bandwidth),
+        cat("pushes and pulls use ", compression::to_string(bytes.compression), " on slow links",
+            has_remote_main_script ? ", except for the main script's pulls" : "",
+            ": float32 would cost ", name_of(stats_, worker), " ", fixed(1000 * seconds, 0),
+            " ms per step at the measured ", bandwidth_text(*bandwidth),
             ". --set sync.compression=float32 turns that off");
   }
   slow_links_.insert(worker);

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <limits>
+#include <tuple>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -43,11 +44,12 @@ void Restore::reject(WorkerId worker, const std::string& why) {
   forget(worker);
 }
 
-// Returns null if no worker has newer weights than the model. A local worker wins a tie, because
-// its weights need no network and were never quantized on one.
+// Returns null if no worker has newer weights than the model. The main worker wins a tie, because
+// a main script's weights are never quantized. Next comes a local worker, which needs no network.
 std::optional<WorkerId> Restore::best_worker() const {
   const auto best = std::ranges::max_element(offers_, {}, [&](const auto& each) {
-    return std::pair(offered(each.first), parts_.machines.is_local(each.first));
+    return std::tuple(offered(each.first), each.first == parts_.machines.main(),
+                      parts_.machines.is_local(each.first));
   });
   if (best == offers_.end() || offered(best->first) <= progress().weights) return std::nullopt;
   return best->first;

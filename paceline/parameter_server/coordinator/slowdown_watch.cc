@@ -51,9 +51,10 @@ std::optional<std::string> SlowdownWatch::judge(double seconds) const {
   constexpr double kSlow = 0.9;  // The margin covers the noise of a short window.
   const double batches = static_cast<double>(stats_.samples.applied - window_->applied_before) /
                          static_cast<double>(options_.batch_size);
-  if (window_->workers.size() < 2 || seconds <= 0 || batches == 0) return std::nullopt;
+  if (seconds <= 0 || batches == 0) return std::nullopt;
   const auto time_of = [&](const auto& entry) { return batch_seconds(entry.first); };
   const WorkerId fastest = std::ranges::min_element(window_->workers, {}, time_of)->first;
+  if (window_->workers.size() < 2 && !bandwidth_to_servers(machines_, fastest)) return std::nullopt;
   const double speedup = batches * batch_seconds(fastest) / seconds;
   if (speedup >= kSlow) return std::nullopt;
   return cat("this run is slower than one machine: it has ", fixed(speedup, 2),

@@ -82,6 +82,18 @@ TEST_F(Quantization, NeitherASpikeNorANaNReachesTheNextPush) {
   }
 }
 
+TEST_F(Quantization, ATensorWithoutAGradientKeepsItsResidual) {
+  const ShardCodec codec(Compression::Int4, parts);
+  const std::vector<float> zeros(kFloats);
+  std::vector<float> next_residual = values;
+  std::vector<std::byte> bytes(codec.size(), std::byte{1});
+  for (const auto& piece : codec.pieces())
+    ASSERT_TRUE(codec.encode_gradient(piece, zeros, values, next_residual, bytes));
+  EXPECT_EQ(next_residual, values);
+  codec.decode(bytes, {}, values);
+  EXPECT_EQ(values, zeros);
+}
+
 TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
   std::vector<float> view(kFloats, 1);
   values[0] = 1e-9F;

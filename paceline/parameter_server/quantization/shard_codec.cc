@@ -29,6 +29,12 @@ bool ShardCodec::encode_gradient(const Piece& piece, std::span<const float> grad
     copy_to(std::as_bytes(piece.values(gradient)), piece.bytes(bytes).begin());
     return true;
   }
+  // The server ignores a tensor that has no gradient, so its residual waits for a later step.
+  if (std::ranges::all_of(piece.values(gradient), [](float value) { return value == 0; })) {
+    std::ranges::fill(piece.bytes(bytes), std::byte{0});
+    copy_to(piece.values(residual), piece.values(next_residual).begin());
+    return true;
+  }
   return compression::quantize(type_, piece.values(gradient), piece.values(residual),
                                piece.values(next_residual), piece.bytes(bytes));
 }

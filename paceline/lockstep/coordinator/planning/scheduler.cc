@@ -549,7 +549,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   std::string reason = explain(situation_, candidates, plan_);
   std::optional<std::string> obstacle = run_.findings.why_no_servers();
   if (is_stuck && !obstacle && !links_allow_policy(situation_, candidates))
-    obstacle = "ElasticBSP cannot help, because its pushes and pulls would take too long";
+    obstacle = "ElasticBSP cannot help, because the other workers or their links are too slow";
   if (is_stuck && obstacle) reason += cat(". ", *obstacle);
   run_.metrics.set_reason(std::move(reason));
   run_.metrics.advise_policy(is_stuck && !obstacle);
