@@ -457,6 +457,7 @@ TEST(AgentTest, ARunAdvisesMoreServerHostsOnlyIfTheMastersLinkIsItsLimit) {
         each.pushed_bytes += bytes;
         each.busy += busy;
       }
+      rig.stats.workers[6].busy = rig.stats.workers[7].busy = {};  // Their host is frozen.
       rig.stats.bytes.pulled = rig.stats.bytes.pushed += 8 * bytes;
       rig.run(1s);
     }

@@ -16,7 +16,7 @@ void LinkAdvice::advance(const ClusterMap& map, const RunStats* stats) {
   if (has_advised_ || stats == nullptr || stats->phase != Phase::Training) return last_.reset();
   if (last_ && parts_.turn.now - last_->at < kWindow) return;
   const Traffic traffic = measure(map, *stats);
-  if (last_ && last_->workers == traffic.workers) judge(map, *last_, traffic);
+  if (last_ && last_->busy.size() == traffic.busy.size()) judge(map, *last_, traffic);
   last_ = traffic;
 }
 
@@ -26,8 +26,7 @@ LinkAdvice::Traffic LinkAdvice::measure(const ClusterMap& map, const RunStats& s
     const std::optional<HostId> host = map.host_of(worker_node({rank}));
     if (!host || holds_a_shard(map, *host)) continue;
     traffic.pushed += static_cast<double>(stats.workers[rank].pushed_bytes);
-    traffic.busy += stats.workers[rank].busy;
-    ++traffic.workers;
+    traffic.busy[rank] = stats.workers[rank].busy;
   }
   // The run counts only the sum of the pulls. A worker's share of them follows its pushes.
   const double share = traffic.pushed / std::max(static_cast<double>(stats.bytes.pushed), 1.0);
@@ -54,13 +53,19 @@ void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traff
   const double up = (after.pushed - before.pushed) / capacity;
   const double down = (after.pulled - before.pulled) / capacity;
   if (up + down < kFull || std::max(up, down) > kBeyond) return;
-  const double busy = to_seconds(after.busy - before.busy) / (seconds * after.workers);
+  // A full link holds up every worker. A mean would also fall because of a straggler or a dead
+  // host.
+  double busy = 0;
+  for (const auto& [rank, time] : after.busy) {
+    if (before.busy.contains(rank))
+      busy = std::max(busy, to_seconds(time - before.busy.at(rank)) / seconds);
+  }
   if (busy <= 0 || busy > kMostlyBusy) return;
 
   const double needed = std::ceil(static_cast<double>(holders) / busy);
   has_advised_ = true;
   parts_.turn.notify(cat("the link of ", name_of(map, map.shards.front()),
-                         " limits the run: the workers of other machines compute only ",
+                         " limits the run: the workers of other machines compute at most ",
                          fixed(100 * busy, 0),
                          " % of the time. To share its traffic, add "
                          "--set cluster.server_hosts=",

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 
 #include "paceline/cluster/parts.h"
@@ -8,7 +9,7 @@
 namespace paceline::core::agent {
 
 // LinkAdvice tells the user once if the links of the servers' hosts limit the run, and more hosts
-// could share that traffic. The sign is that the other hosts wait much, while their pushes and
+// could share that traffic. The sign is that all other hosts wait much, while their pushes and
 // pulls together fill those links. It takes the fastest link of any host for theirs.
 class LinkAdvice {
  public:
@@ -23,8 +24,7 @@ class LinkAdvice {
     Time at{};
     double pushed = 0;  // bytes
     double pulled = 0;
-    Duration busy{};
-    std::uint32_t workers = 0;
+    std::map<std::uint32_t, Duration> busy = {};  // By rank.
   };
   Traffic measure(const ClusterMap& map, const RunStats& stats) const;
   void judge(const ClusterMap& map, const Traffic& before, const Traffic& after);
