@@ -13,7 +13,8 @@ constexpr Duration kWaitForMoreSpares = std::chrono::seconds(5);
 
 }  // namespace
 
-std::optional<Stop> CodeWatch::tick(bool expects_push) {
+std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
+  const bool has_stepped = std::exchange(version_, version) != version;
   if (expects_push) owed_at_ = out_.now();
   if (roster_.ready_count() == 0) return std::nullopt;
   std::vector<WorkerId> living = group_.workers();
@@ -27,7 +28,8 @@ std::optional<Stop> CodeWatch::tick(bool expects_push) {
     return regroup(cat(group_.coding().spec, " of ", group_.workers().size(),
                        " workers has lost more than ", group_.code()->stragglers()));
   }
-  if (could_grow()) return regroup("the gradient code can employ more workers");
+  // A change discards the running step. So one that can wait comes right after an update.
+  if (has_stepped && could_grow()) return regroup("the gradient code can employ more workers");
   return std::nullopt;
 }
 

@@ -15,11 +15,16 @@ namespace paceline::core::ps {
 class CodeWatch {
  public:
   CodeWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-            const CodeGroup& group)
-      : options_(options), out_(out), roster_(roster), group_(group), owed_at_(out.now()) {}
+            const CodeGroup& group, Version version)
+      : options_(options),
+        out_(out),
+        roster_(roster),
+        group_(group),
+        version_(version),
+        owed_at_(out.now()) {}
 
   // Call it on each tick. expects_push: some worker has a step. Null: the code stays.
-  std::optional<Stop> tick(bool expects_push);
+  std::optional<Stop> tick(bool expects_push, Version version);
   void postpone(Duration time) { owed_at_ += time; }  // The coordinator was frozen for `time`.
   // Takes the ranks of a worker's sketches, and warns once if they save almost nothing.
   void take_ranks(const std::vector<std::uint32_t>& ranks);
@@ -31,6 +36,7 @@ class CodeWatch {
   Outbox& out_;
   const Roster& roster_;
   const CodeGroup& group_;
+  Version version_;              // Of the model, at the last tick.
   Time owed_at_;                 // Last time at which a worker owed a push.
   std::vector<WorkerId> ready_;  // Workers that are ready.
   Time ready_since_{};           // Time at which `ready_` last changed.

@@ -136,7 +136,8 @@ void Coordinator::follow(Startup::Outcome outcome) {
   training_.emplace(Training::Parts{options_, out_, roster_, strategy_, log_, evaluations_,
                                     checkpointer_, metrics_},
                     std::move(*state));
-  if (strategy_.group()) code_watch_.emplace(options_, out_, roster_, *strategy_.group());
+  if (strategy_.group())
+    code_watch_.emplace(options_, out_, roster_, *strategy_.group(), stats().version);
   training_->start(requested_);
 }
 
@@ -405,7 +406,8 @@ void Coordinator::tick() {
     follow(startup_->tick(requested_));
   }
   if (code_watch_ && !training_->ending()) {
-    if (const auto regroup = code_watch_->tick(training_->expects_push())) return finish(*regroup);
+    if (const auto regroup = code_watch_->tick(training_->expects_push(), stats().version))
+      return finish(*regroup);
   }
   advance();
   if (is_finished_) return;
