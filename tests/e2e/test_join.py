@@ -207,7 +207,7 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
 def test_a_coded_run_outlasts_a_frozen_host_a_dead_master_and_a_master_that_leaves(hosts, tmp_path):
     """The run has only its early checkpoints."""
     settings = ["optimizer.name=adam", "optimizer.lr=0.001", "run.checkpoint_every=3600", "cluster.lost_after=60"]
-    run = OpenRun(hosts, tmp_path, "--code", "lowrank(frc:s=1)", "--min-machines", 4, *(f"--set={each}" for each in settings))
+    run = OpenRun(hosts, tmp_path, "--code", "lowrank(frc:s=1)", "--min-machines", 4, *(f"--set={setting}" for setting in settings))
     for i in (1, 2, 3):
         run.admit(i)
     run.wait_for("a copy of the checkpoint", lambda: list(run.run_folder(1).glob("checkpoints/*.json")))
