@@ -86,10 +86,13 @@ Duration CheckpointSearch::wait_limit(const ClusterMap& map, const Host& host,
   if (map.is_cut_short()) return {};
   const Duration limit = parts_.options.rejoin_timeout;
   const std::uint64_t offered = host.offer.checkpoint.weights;
-  if (map.stage != Stage::Restoring || beyond.weights == 0 || offered <= beyond.weights)
-    return limit;
-  const double missing = 1 - static_cast<double>(beyond.weights) / static_cast<double>(offered);
-  return std::min(limit, std::max(kShortWait, from_seconds(missing * to_seconds(trained))));
+  const bool is_restoring = map.stage == Stage::Restoring;
+  if (!is_restoring && trained <= Duration::zero()) return limit;
+  if (beyond.weights == 0 || offered <= beyond.weights) return limit;
+  // In lockstep, this host may have been cut off. Then `trained` covers only its own steps.
+  const auto timed = static_cast<double>(is_restoring ? offered : beyond.weights);
+  const double again = to_seconds(trained) * static_cast<double>(offered - beyond.weights) / timed;
+  return std::min(limit, std::max(kShortWait, from_seconds(std::min(again, to_seconds(limit)))));
 }
 
 // The hosts that are present come first, because they may be lost too while the run waits.

@@ -42,13 +42,13 @@ optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
 model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(80, 4), batch_size=8))
 for epoch in paceline.epochs(100_000):
     for batch in loader:
+        if not paceline.is_main():  # A worker that catches up passes through epochs, but gets no batches.
+            (shared / "follows").touch()
         optimizer.zero_grad()
         model(batch).square().mean().backward()
         optimizer.step()
     (shared / f"trains-{paceline.rank()}").touch()
-    if not paceline.is_main():
-        (shared / "follows").touch()
-    elif (shared / "enough").exists():
+    if paceline.is_main() and (shared / "enough").exists():
         break
 pathlib.Path("result").write_text(json.dumps([name, text, os.environ["SECRET"]]))
 """
@@ -136,7 +136,7 @@ def test_train_sends_its_program_and_its_data_and_installs_no_python(project, tm
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
     first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", *FORCE_SHARING)
     trains = tmp_path / "follows"  # After a long cut, the host first trains a fork, which the first machine may overrule.
-    wait_for("steps on the host", trains.exists)
+    wait_for("an epoch on the host", (tmp_path / "trains-1").exists)
     wait_for("the check of the host key", lambda: "stranger does not train: Host key verification failed" in said())
     token = (project / "runs/latest/join-token").read_text().split()[0].partition("/")[2]
     assert not any(token in line or "top '" in line for line in processes(tmp_path).values())
