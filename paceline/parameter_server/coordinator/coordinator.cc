@@ -112,6 +112,12 @@ void Coordinator::advance_restore() {
   restore_.reset();
   metrics_.begin_at(options_.history.resume.get());
   startup_->start();
+  // The restore has waited for the trusted workers. The start must not wait for the absent again.
+  std::vector<WorkerId> absent = roster_.machines().present_workers();
+  std::erase_if(absent, [&](WorkerId id) { return !roster_.machines().is_trusted(id); });
+  if (std::erase_if(absent, [&](WorkerId id) { return recovery()->has_deferred(id); }) > 0) {
+    for (const WorkerId worker : absent) roster_.await(worker, false);
+  }
   admit_deferred();
   end_if_no_worker_is_left();
 }

@@ -51,6 +51,7 @@ class Recovery {
   // ---- what the workers know
   // The Join must wait. take_deferred() returns it.
   void defer(WorkerId worker, const protocol::Join& join);
+  bool has_deferred(WorkerId worker) const { return deferred_.contains(worker); }
   std::map<WorkerId, protocol::Join> take_deferred() { return std::exchange(deferred_, {}); }
   void forget_deferred(WorkerId worker) { deferred_.erase(worker); }
   // Call it for a worker that was just admitted. False: the worker begins its new incarnation.
