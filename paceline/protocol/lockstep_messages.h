@@ -224,6 +224,7 @@ struct PartRule {
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
   AuditResult audit_result = AuditResult::None;
   bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
+  std::uint64_t min_part = 1;         // Fewest positions in a part, if more than Enroll::least.
   bool operator==(const PartRule&) const = default;
 };
 
@@ -508,6 +509,7 @@ struct Finding {
     Sliced,      // The worker has trained less than one of the script's batches at once.
     EachBatch,   // The script needs PartRule::exchanges_each_batch.
     NoServers,   // The parameter server cannot run the script. The text says why, and what helps.
+    MinPart,     // A part must have at least `number` positions.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".

@@ -23,7 +23,7 @@ PACELINE_RECORD(ScriptPhase, training, growth, first_step, step, epoch, lingers)
 PACELINE_RECORD(Auditing, is_possible, can_add_dry_runs, may_count, cuts_batches,
                 has_private_samples)
 PACELINE_RECORD(Placement, cluster, machine, backend, device)
-PACELINE_RECORD(PartRule, multiple, audit_result, exchanges_each_batch)
+PACELINE_RECORD(PartRule, multiple, audit_result, exchanges_each_batch, min_part)
 
 // Python's Vote has the fields of Skips among its own.
 void visit_vote(auto& vote, const auto& visit) {

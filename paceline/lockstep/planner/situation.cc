@@ -29,10 +29,10 @@ double median_or(std::vector<double> recent, double guess) {
 }  // namespace
 
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
-  const bool keeps_micro_batches = script.least == script.grain && script.units % script.grain == 0;
+  const std::uint64_t least = std::min(std::max(script.least, rule.min_part), script.units);
+  const bool keeps_micro_batches = least == script.grain && script.units % script.grain == 0;
   std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
   if (keeps_micro_batches) multiple = std::lcm(multiple, script.grain);
-  const std::uint64_t least = std::min(script.least, script.units);
   return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple,
           script.checked_batch > 1};
 }

@@ -17,4 +17,15 @@ TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
   EXPECT_DOUBLE_EQ(corrections.gradient_seconds(situation, workers), 3);
 }
 
+TEST(Batching, AMeasuredMinimumRaisesTheSmallestPartAndKeepsOtherSizes) {
+  protocol::Enroll script;
+  script.units = 32;
+  script.least = 2;
+  EXPECT_TRUE(batching_of(script, {}).allows(5));
+  EXPECT_FALSE(batching_of(script, {.min_part = 8}).allows(5));
+  EXPECT_TRUE(batching_of(script, {.min_part = 8}).allows(11));
+  script.grain = 8;  // No part may cut a micro-batch now.
+  EXPECT_FALSE(batching_of(script, {.min_part = 8}).allows(11));
+}
+
 }  // namespace paceline::core::lockstep::situation_test

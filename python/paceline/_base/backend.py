@@ -92,6 +92,7 @@ class PartRule(NamedTuple):
     multiple: int = 1
     audit_result: int = AuditResult.NONE
     exchanges_each_batch: bool = False
+    min_part: int = 1
 
     @property
     def has_passed_audit(self) -> bool:
@@ -264,6 +265,7 @@ class Effect(enum.IntEnum):
     SLICED = 6  # The worker has trained less than one of the script's batches at once. `number` is the `AuditResult` of that step.
     EACH_BATCH = 7  # The script needs `PartRule.exchanges_each_batch`.
     NO_SERVERS = 8  # The parameter server cannot run the script. The text says why, and what helps.
+    MIN_PART = 9  # A part must have at least `number` positions.
 
 
 class _CommonBackend(Protocol):

@@ -35,6 +35,7 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
   using enum protocol::Finding::Effect;
   const std::uint64_t size = std::clamp<std::uint64_t>(finding.number, 1, units);
   if (finding.effect == Multiple) rule.multiple = std::min(std::lcm(rule.multiple, size), units);
+  if (finding.effect == MinPart) rule.min_part = std::max(rule.min_part, size);
   rule.exchanges_each_batch |= finding.effect == EachBatch;
   return rule;
 }

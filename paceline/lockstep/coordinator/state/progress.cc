@@ -28,7 +28,8 @@ void Progress::begin(Time now) {
 void Progress::begin_phase(std::uint64_t step, std::uint64_t units) {
   step_ = step;
   metrics_.set_position(step_, batches_);
-  set_rule(units == units_ ? protocol::PartRule{rule_.multiple} : protocol::PartRule{});
+  const protocol::PartRule limits{.multiple = rule_.multiple, .min_part = rule_.min_part};
+  set_rule(units == units_ ? limits : protocol::PartRule{});
   loop_ = {};
   failure_.reset();
 }
