@@ -137,6 +137,12 @@ struct MainChanged {
   bool is_main = false;
 };
 
+// The script of a parameter server's worker has a message for the run.
+struct FromScript {
+  protocol::Message message;
+  Payload payload = nullptr;
+};
+
 struct StopRequested {
   ExitCode exit_code = ExitCode::Interrupted;
   std::string why;           // "Ctrl+C"
@@ -146,10 +152,9 @@ struct StopRequested {
   std::optional<ExitCode> run_exit_code = {};  // Set if the whole run has ended.
 };
 
-using Input =
-    std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed, Measured,
-                 ProcessDied, StopRequested, MoreComputed, protocol::ScriptTiming, Saved, SaveNow,
-                 MachinesChanged, LeaseRenewed, MainChanged>;
+using Input = std::variant<Started, Received, PeerUp, PeerDown, TimerFired, GradientComputed,
+                           Measured, ProcessDied, StopRequested, MoreComputed, FromScript, Saved,
+                           SaveNow, MachinesChanged, LeaseRenewed, MainChanged>;
 
 // ---- outputs ----
 

@@ -167,6 +167,7 @@ struct PushStats {
   // Largest lead of a worker over the slowest one right after a push, in steps.
   std::uint64_t clock_gap_max = 0;
   std::vector<Difference> differences = {};  // Why the updates are not the steps of one machine.
+  std::vector<Difference> unchecked = {};    // Possible differences that a script has reported.
   bool operator==(const PushStats&) const = default;
 };
 

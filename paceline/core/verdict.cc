@@ -82,6 +82,7 @@ Assessment assess(const RunStats& stats) {
     found.unchecked = {
         {"policy", "--sync makes no audits, and takes the loss for a mean over samples or tokens"}};
   }
+  for (const Difference& reason : stats.pushes.unchecked) add_reason(found.unchecked, reason);
   add_edits(stats, kUncheckedEdit, found.unchecked);
   if (stats.samples.applied <= stats.samples.before) {
     found.verdict.reset();

@@ -32,7 +32,8 @@ using MessageVariant =
                  Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
                  BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket,
                  ScriptTiming, Costs, SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed,
-                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated, ShardNorms>;
+                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated, ShardNorms,
+                 FetchOptimizer, FetchScriptState, ScriptState>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

@@ -181,6 +181,7 @@ struct Join {
   InFlight in_flight = {};
   Profile profile = {};
   std::optional<CommitMarker> cached = {};  // The newest weights that the worker has of this run.
+  bool has_script_state = false;            // It answers FetchScriptState.
   bool operator==(const Join&) const = default;
 };
 
@@ -203,6 +204,8 @@ struct Welcome {
   std::uint64_t seed = 0;     // Seed of the samples' order and of all randomness in a batch.
   Coding coding;
   std::string start;  // Join::start of the run's first worker.
+  // The coordinator answers FetchScriptState. A new script loads that state before its first step.
+  bool has_script_state = false;
   bool operator==(const Welcome&) const = default;
 };
 
@@ -261,9 +264,10 @@ struct Parameters {
   bool operator==(const Parameters&) const = default;
 };
 
-// A server sends the coordinator its part of a checkpoint, with a payload as in Initialise.
+// A server sends the coordinator its part of a checkpoint, with a payload as in Initialise. It
+// answers a worker's FetchOptimizer in the same way.
 struct ShardState {
-  std::uint64_t number = 0;  // Number of the checkpoint.
+  std::uint64_t number = 0;  // Number of the checkpoint or of the request.
   Version version = 0;
   std::vector<float> scalars = {};  // The optimizer's scalars.
   bool operator==(const ShardState&) const = default;
@@ -432,6 +436,28 @@ struct Ask {
   Incarnation incarnation = 0;
   Step step = 0;
   bool operator==(const Ask&) const = default;
+};
+
+// ---- the state of a script ----
+
+// A worker asks a server for its ShardState, because its script writes a checkpoint of its own. The
+// answer has no payload if the server has no parameters yet.
+struct FetchOptimizer {
+  std::uint64_t number = 0;
+  bool operator==(const FetchOptimizer&) const = default;
+};
+
+// A script has state that no server knows, such as averaged weights. The coordinator asks the main
+// worker for it before a checkpoint. A new worker asks the coordinator.
+struct FetchScriptState {
+  std::uint64_t number = 0;
+  bool operator==(const FetchScriptState&) const = default;
+};
+// The answer to FetchScriptState. A transfer with that number follows (core/transfer.h).
+struct ScriptState {
+  std::uint64_t number = 0;
+  std::uint64_t bytes = 0;  // 0 if the sender has no state.
+  bool operator==(const ScriptState&) const = default;
 };
 
 // ---- evaluation ----

@@ -82,7 +82,7 @@ class Member {
   void drain() {
     if (!drains_.exchange(true)) news_.add(runtime::drain_request());
   }
-  void report(const protocol::ScriptTiming& timing) { news_.add(timing); }
+  void tell(core::FromScript said) { news_.add(std::move(said)); }
   // The script goes on from its training loop.
   void go_on() {
     if (runtime::take_promotion()) news_.add(core::agent::ActsAsMain{});
@@ -177,7 +177,7 @@ void paceline_policy_end_step(const char* groups, double weight, float max_norm,
 }
 
 void paceline_policy_timing(double step_seconds, double side_seconds, double run_seconds) {
-  if (member) member->report({step_seconds, side_seconds, run_seconds});
+  if (member) member->tell({protocol::ScriptTiming{step_seconds, side_seconds, run_seconds}});
 }
 
 void paceline_policy_report(const char* kind, const char* text) {

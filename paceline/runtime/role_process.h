@@ -39,10 +39,10 @@ int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const store::RunSpec&)>& make);
 
 // A script's threads tell their worker here that it should leave, what the agent must hear, and
-// what they have timed.
+// what the run must hear.
 class ScriptNews {
  public:
-  using Item = std::variant<core::StopRequested, core::agent::Event, protocol::ScriptTiming>;
+  using Item = std::variant<core::StopRequested, core::agent::Event, core::FromScript>;
   void add(Item item) PACELINE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
     items_.push_back(std::move(item));

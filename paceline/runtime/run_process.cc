@@ -299,7 +299,7 @@ void RunProcess::listen_to_agent(int ended) {
     if (ready[2]) {
       for (const ScriptNews::Item& item : script->take()) {
         if (const auto* stop = std::get_if<core::StopRequested>(&item)) driver_->post(*stop);
-        if (const auto* timing = std::get_if<protocol::ScriptTiming>(&item)) driver_->post(*timing);
+        if (const auto* said = std::get_if<core::FromScript>(&item)) driver_->post(*said);
         if (const auto* event = std::get_if<core::agent::Event>(&item)) send(*event);
       }
     }

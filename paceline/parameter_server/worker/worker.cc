@@ -234,9 +234,11 @@ void Worker::on(const GradientComputed& computed) {
 }
 
 // The step floor imitates a slower machine, and the script's own clock does not see it.
-void Worker::on(const protocol::ScriptTiming& timing) {
-  protocol::ScriptTiming floored = timing;
-  floored.step_seconds = std::max(timing.step_seconds, to_seconds(options_.step_floor));
+void Worker::on(const FromScript& said) {
+  const auto* timing = std::get_if<protocol::ScriptTiming>(&said.message);
+  if (timing == nullptr) return;
+  protocol::ScriptTiming floored = *timing;
+  floored.step_seconds = std::max(timing->step_seconds, to_seconds(options_.step_floor));
   if (stay_) out_.send(kCoordinator, floored);
 }
 

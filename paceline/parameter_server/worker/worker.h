@@ -85,7 +85,7 @@ class Worker {
   void on(const TimerFired& fired);
   void on(const GradientComputed& computed);
   void on(const MoreComputed& computed);
-  void on(const protocol::ScriptTiming& timing);
+  void on(const FromScript& said);
   void on(const StopRequested& stop);
   void on(const SaveNow&);
   template <typename Other>

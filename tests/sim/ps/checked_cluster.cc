@@ -207,7 +207,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     static constexpr const char* kNames[] = {
         "Started",       "Received",         "PeerUp",       "PeerDown",
         "TimerFired",    "GradientComputed", "Measured",     "ProcessDied",
-        "StopRequested", "MoreComputed",     "ScriptTiming", "Saved",
+        "StopRequested", "MoreComputed",     "FromScript",   "Saved",
         "SaveNow",       "MachinesChanged",  "LeaseRenewed", "MainChanged"};
     static_assert(std::size(kNames) == std::variant_size_v<core::Input>);
     if (const auto* received = std::get_if<core::Received>(&input)) {
