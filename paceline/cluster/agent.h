@@ -21,6 +21,7 @@ struct Options {
   bool is_script = false;
   bool evaluates = false;
   bool is_resumed = false;  // The run begins from a checkpoint, which only the first host has.
+  bool main_first = false;  // See Workers::has_turn().
   Engine engine = Engine::ParameterServer;
   std::uint32_t servers = 1;
   std::uint32_t server_hosts = 1;

@@ -28,6 +28,8 @@ struct Child {
   // ---- a worker
   bool is_main = false;
   bool acts_as_main = false;  // It has started as the main worker, or has said ActsAsMain since.
+  bool has_reached_loop = false;
+  bool is_script_refused = false;
   std::optional<ExitCode> script_end = {};
   std::optional<WorkerRefused> refusal = {};
   std::optional<std::uint64_t> out_of_memory = {};

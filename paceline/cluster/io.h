@@ -43,6 +43,10 @@ struct WorkerRefused {
   std::string why;
   bool is_for_good = true;  // Otherwise the run needs a new process.
 };
+// A script has asked for its first batch.
+struct ReachedLoop {};
+// A script ends with an error of Paceline's own, which names its cause.
+struct ScriptRefused {};
 // A script makes no more steps. The main worker says so, and stays until the model is saved. The
 // others say so only after an exception.
 struct ScriptEnded {
@@ -56,8 +60,9 @@ struct OutOfMemory {
   std::uint64_t samples = 0;
 };
 // Stop says why the child's role has ended.
-using Event = std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop,
-                           WorkerRefused, ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed>;
+using Event =
+    std::variant<Listening, Stats, ModelSaved, CacheSaved, CannotStart, Stop, WorkerRefused,
+                 ScriptEnded, ActsAsMain, OutOfMemory, DeviceFailed, ReachedLoop, ScriptRefused>;
 
 // ---- what people and new hosts ask ----
 

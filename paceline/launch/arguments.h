@@ -30,6 +30,8 @@ struct ConfigArgs {
   std::optional<std::string> exchange;
   bool exact = false;
   bool merge = false;
+  bool main_first = false;
+  bool torchrun_env = false;
   std::optional<std::string> code;
   std::string resume;  // Name of a run.
   bool json = false;

@@ -190,6 +190,12 @@ void each_key(C& config, const Visit& visit) {
             "What a machine's or a resumed script may differ in: "
             "`data,model,optimizer,schedule,versions,code`."},
         cluster.accept_difference);
+  visit(Key{"cluster.main_first",
+            "A script's other workers start only when the main worker has reached its loop."},
+        cluster.main_first);
+  visit(Key{"cluster.torchrun_env",
+            "A script gets the variables of torchrun with one process, such as `RANK=0`."},
+        cluster.torchrun_env);
   visit(Key{"cluster.start_timeout", "Seconds that the run waits for workers to load their data.",
             kSeconds},
         cluster.start_timeout);

@@ -662,6 +662,7 @@ core::agent::Options agent_options(const RunSpec& config) {
   core::agent::Options options;
   options.is_script = config.is_script();
   options.is_resumed = !config.run.resume.empty();
+  options.main_first = config.is_script() && cluster.main_first;
   options.evaluates = config.train.evaluate;
   options.engine = config.engine();
   options.servers = cluster.servers;

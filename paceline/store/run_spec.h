@@ -129,6 +129,8 @@ struct RunSpec {
     std::string accept_difference;  // Topics, separated by commas.
     Trust trust = Trust::All;
     TwoHosts two_hosts = TwoHosts::Both;
+    bool main_first = false;
+    bool torchrun_env = false;
     // Time limits in seconds.
     double join_timeout = 1800;
     double start_timeout = 600;
