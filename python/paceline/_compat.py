@@ -579,6 +579,11 @@ def models_and_loaders_of(accelerator: Any) -> list[Any]:
     return [*accelerator._models, *accelerator._dataloaders]
 
 
+def optimizers_and_schedulers_of(accelerator: Any) -> tuple[list[torch.optim.Optimizer], list[object]]:
+    """Returns the script's own objects, without Accelerate's wrappers."""
+    return [one.optimizer for one in accelerator._optimizers], [one.scheduler for one in accelerator._schedulers]
+
+
 def skips_overflow_itself(optimizer: object) -> bool:
     """Says whether a GradScaler calls the optimizer even after an overflow, as it does with fused ones."""
     return getattr(optimizer, "_step_supports_amp_scaling", False)

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import torch
 from torch.utils.data import DataLoader
 
-from paceline._adapters import accelerator, hub, trackers
+from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
@@ -535,9 +535,12 @@ def steps() -> int:
     """Returns how many optimizer steps the run has made. Use it for your own schedules and limits.
 
     Under a policy, and after this worker has joined or sat out, it may jump. So compare with `>=` and not with `==`.
+
+    The count includes the steps before `paceline run --resume`, and those of a checkpoint that Accelerate's `load_state`, a `Trainer` or
+    Lightning has loaded. If a plain loop loads a checkpoint by itself, add that checkpoint's steps.
     """
     if not in_run():
-        return _script.steps_alone
+        return _steps_alone()
     if (session := current()).has_joined:
         session.counters.on_steps()
     step = session.step
@@ -546,6 +549,14 @@ def steps() -> int:
         assignment = step.window.assignment
         return session.progress.updates - (assignment.step - assignment.parts[0].step)
     return session.progress.updates
+
+
+def _steps_alone() -> int:
+    """A script for Accelerate needs no `prepare`, so this may be its first call."""
+    optimizers, schedulers = saved_steps.prepared_alone()
+    if optimizers and not _script.step_counter:
+        _count_steps_of(optimizers[-1])
+    return max(_script.steps_alone, saved_steps.steps_in(optimizers, schedulers))
 
 
 def status() -> dict[str, Any]:

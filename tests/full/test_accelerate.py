@@ -1,9 +1,12 @@
 """An unchanged script for Accelerate trains in a run what it trains alone."""
 
 import json
+import os
+import shutil
 import subprocess
 import sys
 
+import paceline
 import pytest
 import torch
 from conftest import FORCE_SHARING, run_script
@@ -11,7 +14,7 @@ from conftest import FORCE_SHARING, run_script
 pytestmark = pytest.mark.full
 
 SCRIPT = """
-import accelerate, torch
+import accelerate, os, paceline, torch
 from torch.utils.data import DataLoader
 
 class Stream(torch.utils.data.IterableDataset):
@@ -26,6 +29,12 @@ optimizer = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
 model, optimizer, scheduler, loader = accelerator.prepare(model, optimizer, scheduler, DataLoader(data, 4, shuffle=True))
 stream, validation = accelerator.prepare(DataLoader(Stream(), 4), DataLoader(data, 4))
+if not os.path.exists("first"):  # Plain Python saves this state, after three steps.
+    for _ in range(3):
+        optimizer.step()
+        scheduler.step()
+    os.rename(accelerator.save_state(), "first")
+accelerator.load_state("first")
 for batches in accelerator.skip_first_batches(loader, 5), loader, validation, accelerate.skip_first_batches(stream, 4):
     model.train(batches is not validation)
     samples = 0
@@ -38,6 +47,7 @@ for batches in accelerator.skip_first_batches(loader, 5), loader, validation, ac
                 scheduler.step()
                 optimizer.zero_grad()
     assert model.training or samples == 78
+    accelerator.print(paceline.steps())
     assert (accelerator.save_state() / "optimizer.bin").exists()
 torch.save(model.state_dict(), "model.pt")
 """
@@ -46,7 +56,9 @@ torch.save(model.state_dict(), "model.pt")
 def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(tmp_path):
     (script := tmp_path / "train.py").write_text(SCRIPT)
     (alone := tmp_path / "alone").mkdir()
-    subprocess.run([sys.executable, script], cwd=alone, check=True, timeout=300)
+    environment = os.environ | {"PYTHONPATH": os.path.dirname(paceline.__path__[0])}
+    counted = subprocess.check_output([sys.executable, script], cwd=alone, env=environment, text=True, timeout=300)
+    shutil.copytree(alone / "first", tmp_path / "first")
     done = run_script(script, options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "100,150", "--exact"], cwd=tmp_path)
     assert done.returncode == 0 and "paceline: training:" in done.stderr, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
@@ -54,3 +66,4 @@ def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(t
     assert summary["verdict"] == "same"
     assert "prepare" not in done.stderr, "the script has no such call to change"
     torch.testing.assert_close(torch.load(tmp_path / "model.pt"), torch.load(alone / "model.pt"))
+    assert done.stdout.split() == counted.split() == ["11", "21", "21", "29"], "the steps count on from the state, and across loaders"

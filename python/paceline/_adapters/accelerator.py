@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from paceline import _compat, _patches
+from paceline._adapters import saved_steps
 from paceline._base import saved_folders, saving
 from paceline._data.order import length_of
 from paceline._step.session import current
@@ -63,6 +64,7 @@ def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = No
     project = accelerator.project_configuration
     if _is_main():
         output_dir = usual(accelerator, output_dir, *args, **kwargs)
+        saved_steps.write(pathlib.Path(output_dir), current())
     else:
         if project.automatic_checkpoint_naming:
             output_dir = pathlib.Path(project.project_dir, "checkpoints", f"checkpoint_{project.iteration}")
@@ -80,9 +82,13 @@ def save_model(usual: Callable[..., None], accelerator: Any, model: Any, save_di
 def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
     """Only the first machine needs the folder, unless it has objects of `register_for_checkpointing`, which no replica has."""
     folder = pathlib.Path(input_dir or pathlib.Path(accelerator.project_dir or "", "checkpoints")).expanduser()
-    if folder.exists() or _compat.has_custom_objects(accelerator) or not current().skips_checkpoint():
-        return usual(accelerator, input_dir, *args, **kwargs)
-    return None
+    if not folder.exists() and not _compat.has_custom_objects(accelerator) and current().skips_checkpoint():
+        return None
+    chosen: list[str] = []  # Without `input_dir`, Accelerate chooses the folder.
+    with accelerator.register_load_state_pre_hook(lambda _, path: chosen.append(path)):
+        result = usual(accelerator, input_dir, *args, **kwargs)
+    saved_steps.resume(pathlib.Path(chosen[0]), accelerator, current())
+    return result
 
 
 def skip_first_batches(usual: Callable[..., Any], dataloader: Any, *args: Any, **kwargs: Any) -> Any:

@@ -56,7 +56,7 @@ class _UntrainedLoopWatch:
         has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
         if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
             return
-        if not is_early and not session.progress.updates and not session.setup.phase.training:
+        if not is_early and session.progress.updates <= session.progress.run_start and not session.setup.phase.training:
             raise InvalidArgument(_UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead")
         session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
 
@@ -83,7 +83,8 @@ class LoaderLoop:
         if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
             if skipped % accumulation:
                 raise InvalidArgument(f"the loader skips {skipped} batches, which ends inside a step", f"skip a multiple of {accumulation}")
-            session.start_at(skipped // accumulation, epoch=0, index=skipped // accumulation)
+            index = skipped // accumulation
+            session.start_at(max(index, session.progress.step), epoch=0, index=index)
         if inner is loader and isinstance(order := session.setup.order, Order):
             order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation

@@ -65,6 +65,8 @@ class Trainings:
             self._place = []
         is_next = loader is not self._loader and place == self._place and not self._is_validating()
         if torch.is_grad_enabled() and (objects := self._new_objects(whole) or (is_next and self._objects)):
+            if objects is self._objects:  # The optimizer is the same, so its steps count on.
+                _continue_training(current())
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
             Trainings._attached = None
             self._prepare(loader, *objects)
@@ -97,6 +99,13 @@ class Trainings:
     def _is_validating(self) -> bool:
         """Says whether all models are in evaluation mode. The same line of a script may loop over training and validation data."""
         return {model.training for model in self._objects if isinstance(model, torch.nn.Module)} == {False}
+
+
+def _continue_training(session: Session) -> None:
+    session.leave_epoch()
+    steps = session.progress.updates
+    session.begin_training()
+    session.count_from(steps)
 
 
 def _has_optimizer_of(session: Session, objects: Iterable[Any]) -> bool:

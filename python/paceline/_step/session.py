@@ -176,6 +176,17 @@ class Session:
         self.cursor = Cursor(Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls))
         self.recorder.start_at(step)
 
+    def count_from(self, steps: int) -> None:
+        """The script's own loop goes on after `steps` optimizer steps. It chooses its epoch and its batches by itself.
+
+        A script may look at a batch before it loads its checkpoint. A load after the first update changes no count.
+        """
+        progress = self.progress
+        if not self.has_joined:
+            self.start_at(steps, progress.epoch, progress.step - progress.epoch_start)
+        elif not progress.updates:
+            progress.updates = steps
+
     def skips_checkpoint(self) -> bool:
         """A framework cannot find the script's own checkpoint. Returns True if the first machine's replica will replace it."""
         if skips := self.settings.is_remote and not self.settings.policy and not self.has_joined:

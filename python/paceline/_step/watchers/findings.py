@@ -123,7 +123,8 @@ def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
 
 
 def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
-    if replica.progress.step > 1 and replica.optimizers and not replica.progress.updates and setup.settings.is_main_now:
+    progress, first = replica.progress, max(0, replica.progress.run_start)
+    if progress.step > first + 1 and replica.optimizers and progress.updates <= first and setup.settings.is_main_now:
         logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
 
 
