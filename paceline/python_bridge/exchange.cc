@@ -36,6 +36,7 @@ std::optional<Exchange::Answer> Exchange::urgent() {
   is_copying_ = task_ == Task::Read || task_ == Task::Write;
   if (task_ == Task::Read) return Answer::Read;
   if (task_ == Task::Write) return Answer::Write;
+  if (std::exchange(news_.is_state_wanted, false)) return Answer::State;
   return std::nullopt;
 }
 
@@ -158,6 +159,19 @@ std::string Exchange::start() {
   return start_;
 }
 
+Payload Exchange::take_first_state() {
+  const MutexLock lock(mutex_);
+  return std::exchange(news_.first_state, nullptr);
+}
+
+Exchange::Answer Exchange::await_optimizer(core::Checkpoint& state) {
+  const MutexLock lock(mutex_);
+  if (!news_.optimizer && !over_) changed_.wait_for(mutex_, kLongestWait);
+  if (!news_.optimizer) return over_ ? Answer::Over : Answer::Wait;
+  state = *std::exchange(news_.optimizer, std::nullopt);
+  return Answer::Return;
+}
+
 core::Stop Exchange::ending() {
   const MutexLock lock(mutex_);
   return over_.value_or(core::Stop{});
@@ -173,6 +187,15 @@ void Exchange::leased(const protocol::Lease& samples) {
 void Exchange::heard(const protocol::Message& message) {
   const MutexLock lock(mutex_);
   if (const auto* welcome = std::get_if<protocol::Welcome>(&message)) start_ = welcome->start;
+}
+
+void Exchange::take(core::ps::ForScript news) {
+  if (!news.is_state_wanted && !news.first_state && !news.optimizer) return;
+  const MutexLock lock(mutex_);
+  if (news.is_state_wanted) news_.is_state_wanted = true;
+  if (news.first_state) news_.first_state = std::move(news.first_state);
+  if (news.optimizer) news_.optimizer = std::move(news.optimizer);
+  changed_.notify_all();
 }
 
 void Exchange::end(const core::Stop& stop) {

@@ -12,6 +12,7 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/core/io.h"
 #include "paceline/parameter_server/push/trainer.h"
+#include "paceline/parameter_server/worker/script_state_client.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::script {
@@ -37,8 +38,9 @@ class Exchange final : public core::ps::Trainer {
   // After Read, the script copies its model to views(). After Write, it
   // copies the model from there. Then it calls done(), and asks again. After Wait it just asks
   // again. Hold is like Train, but the model has exact weights, and the batch needs quantized ones.
-  // When the script is about to train, it calls done(), and asks again.
-  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Over, Hold };
+  // When the script is about to train, it calls done(), and asks again. After State, it sends the
+  // run its state, and asks again.
+  enum class Answer : std::uint8_t { Wait, Train, Return, Read, Write, Over, Hold, State };
 
   // Waits until the script may train a batch, and gives its positions. The model then has the
   // servers' parameters. The answer is Return if they begin at `until` or later. The batch then
@@ -66,6 +68,10 @@ class Exchange final : public core::ps::Trainer {
   void done() PACELINE_EXCLUDES(mutex_);
   // Returns where the run's first script began (protocol::Welcome::start).
   std::string start() PACELINE_EXCLUDES(mutex_);
+  // Returns the state of an earlier main script once, or null. It is there before the first batch.
+  Payload take_first_state() PACELINE_EXCLUDES(mutex_);
+  // Waits a moment for the answer to FetchOptimizer. Returns Return with that answer, Wait or Over.
+  Answer await_optimizer(core::Checkpoint& state) PACELINE_EXCLUDES(mutex_);
   // Returns why the run has ended, after the answer Over.
   core::Stop ending() PACELINE_EXCLUDES(mutex_);
   // The script will not call again, whatever the last answer asked of it.
@@ -75,6 +81,7 @@ class Exchange final : public core::ps::Trainer {
 
   void leased(const protocol::Lease& samples) PACELINE_EXCLUDES(mutex_);
   void heard(const protocol::Message& message) PACELINE_EXCLUDES(mutex_);
+  void take(core::ps::ForScript news) PACELINE_EXCLUDES(mutex_);
   void end(const core::Stop& stop) PACELINE_EXCLUDES(mutex_);
 
   const core::ps::TrainerInfo& info() const override { return info_; }
@@ -115,6 +122,7 @@ class Exchange final : public core::ps::Trainer {
   protocol::Range positions_ PACELINE_GUARDED_BY(mutex_);  // Those of the last step.
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
+  core::ps::ForScript news_ PACELINE_GUARDED_BY(mutex_);
   // The step began at this time. Between two of the script's loops no step is under way.
   std::optional<Clock::time_point> began_ PACELINE_GUARDED_BY(mutex_);
   std::optional<Clock::time_point> waits_since_ PACELINE_GUARDED_BY(mutex_);

@@ -103,6 +103,11 @@ json functions() {
   PACELINE_FUNCTION(paceline_policy_views);
   PACELINE_FUNCTION(paceline_policy_done);
   PACELINE_FUNCTION(paceline_policy_start);
+  PACELINE_FUNCTION(paceline_policy_report_unchecked);
+  PACELINE_FUNCTION(paceline_policy_give_state);
+  PACELINE_FUNCTION(paceline_policy_first_state);
+  PACELINE_FUNCTION(paceline_policy_fetch_optimizer);
+  PACELINE_FUNCTION(paceline_policy_optimizer);
   PACELINE_FUNCTION(paceline_policy_drain);
   PACELINE_FUNCTION(paceline_policy_ending);
   PACELINE_FUNCTION(paceline_policy_leave);

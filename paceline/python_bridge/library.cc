@@ -27,6 +27,7 @@
 #include "paceline/runtime/role_process.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/watchdog.h"
+#include "paceline/store/checkpoint.h"
 
 namespace {
 
@@ -55,19 +56,51 @@ core::ps::TrainerInfo info_of(const nlohmann::json& description) {
                              .max_steps = description.at("last_step")};
   info.profile = script::profile_of(description);
   info.memory = script::memory_of(description);
+  info.has_script_state = true;
   for (const nlohmann::json& group : description.at("optimizers"))
     info.optimizer_configs.push_back(optimizer_of(group));
   return info;
+}
+
+// Returns the newest checkpoint of the run on this machine, in the order of the script's tensors.
+// The result has no shards if there is none.
+core::Checkpoint saved_state(const std::string& folder, const core::ps::TrainerInfo& info) {
+  const store::RunFolder run{folder};
+  const auto saved = store::read_newest_checkpoint(store::model_folders(run), [](const Error&) {});
+  if (!saved || !core::fits(**saved, info.tensors, info.dataset_size)) return {};
+  const std::uint64_t count = info.parameter_count();
+  return {
+      .shards = {{count, core::part_of(**saved, info.tensors, 0, count, info.optimizer_configs)}},
+      .scalars = core::scalars_of(**saved, info.tensors)};
+}
+
+// Returns false if the state has another size.
+bool copy_optimizer(const core::Checkpoint& state, std::uint64_t parameters,
+                    std::span<float> vectors, std::span<float> scalars) {
+  const std::size_t count = vectors.size() / parameters;
+  const auto fits = [&](const core::Checkpoint::Shard& shard) {
+    return shard.vectors() == 1 + count;
+  };
+  if (state.shards.empty() || !std::ranges::all_of(state.shards, fits)) return false;
+  if (state.scalars.size() != scalars.size()) return false;
+  float* to = vectors.data();
+  for (std::size_t vector = 1; vector <= count; ++vector) {
+    state.read(vector, 0, parameters,
+               [&](std::span<const float> values) { to = std::ranges::copy(values, to).out; });
+  }
+  std::ranges::copy(state.scalars, scalars.begin());
+  return true;
 }
 
 // A Member runs the worker on a thread of its own.
 class Member {
  public:
   Member(runtime::EmbeddedWorker worker, core::ps::TrainerInfo info, core::ps::OptimizerStart start)
-      : exchange_(std::move(info), std::move(start)) {
+      : folder_(worker.folder), exchange_(std::move(info), std::move(start)) {
     worker.news = &news_;
     worker.on_samples = [this](const protocol::Lease& samples) { exchange_.leased(samples); };
     worker.on_message = [this](const protocol::Message& message) { exchange_.heard(message); };
+    worker.on_state = [this](core::ps::ForScript news) { exchange_.take(std::move(news)); };
     worker.on_end = [this](const core::Stop& stop) { exchange_.end(stop); };
     thread_ = std::thread(
         [this, worker = std::move(worker)] { runtime::run_embedded_worker(worker, exchange_); });
@@ -101,8 +134,10 @@ class Member {
   Member& operator=(const Member&) = delete;
 
   script::Exchange& exchange() { return exchange_; }
+  const std::string& folder() const { return folder_; }
 
  private:
+  std::string folder_;
   script::Exchange exchange_;
   bool has_finished_ = false;
   bool is_main_ = false;  // The script was the main one when it finished.
@@ -184,6 +219,10 @@ void paceline_policy_report(const char* kind, const char* text) {
   if (member) member->exchange().report({protocol::Finding::Effect::Difference, kind, text});
 }
 
+void paceline_policy_report_unchecked(const char* kind, const char* text) {
+  if (member) member->tell({protocol::Finding{protocol::Finding::Effect::Unchecked, kind, text}});
+}
+
 int paceline_policy_finish(int has_failed) {
   const Watchdog::Scope alive(Watchdog::Kind::Computing);  // Nobody keeps this script waiting.
   return static_cast<int>(member->finish(has_failed != 0));
@@ -202,6 +241,33 @@ void paceline_policy_done() { member->exchange().done(); }
 
 void paceline_policy_start(char* text, std::size_t size) {
   put(member->exchange().start(), text, size);
+}
+
+void paceline_policy_give_state(const script::StateBuffer* state) {
+  member->tell({protocol::ScriptState{}, script::payload_in(state)});
+}
+
+script::StateBuffer* paceline_policy_first_state() {
+  return script::state_buffer_of(member->exchange().take_first_state());
+}
+
+void paceline_policy_fetch_optimizer() {
+  if (member) member->tell({protocol::FetchOptimizer{}});
+}
+
+int paceline_policy_optimizer(float* vectors, std::size_t count, float* scalars,
+                              std::size_t scalar_count) {
+  using enum script::Exchange::Answer;
+  if (!member) return static_cast<int>(Over);
+  const Watchdog::Scope waiting(Watchdog::Kind::Waiting);
+  core::Checkpoint state;
+  const script::Exchange::Answer answer = member->exchange().await_optimizer(state);
+  if (answer == Wait) return static_cast<int>(Wait);
+  const core::ps::TrainerInfo& info = member->exchange().info();
+  if (answer == Over) state = saved_state(member->folder(), info);
+  const bool is_copied =
+      copy_optimizer(state, info.parameter_count(), {vectors, count}, {scalars, scalar_count});
+  return static_cast<int>(is_copied ? Return : Over);
 }
 
 void paceline_policy_drain() {

@@ -3,6 +3,8 @@
 #include <cstddef>
 #include <cstdint>
 
+#include "paceline/python_bridge/state_buffer.h"
+
 // The Python package reaches a core::ps::Worker through these functions, under a
 // policy. exchange.h explains them, and Exchange::Answer gives the numbers. One thread calls them
 // at a time. A call that may answer Wait blocks for up to 100 ms first, so that Python can look for
@@ -14,7 +16,7 @@ extern "C" {
 //   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
 //    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": [], "group": 0}],
 //    "untrained": "", "epoch_positions": 100, "last_step": 0, "reads_ahead": 0,
-//    "start": {"step": 0, "batch_size": 32},
+//    "start": {"step": 0, "epoch_step": 0, "batch_size": 32},
 //    "optimizers": [{"name": "sgd", "momentum": 0.9}], "scalars": [], ...}
 //
 // core::ps::TrainerInfo explains most keys. `optimizers` has an entry for each parameter group.
@@ -36,6 +38,8 @@ void paceline_policy_end_step(const char* groups, double weight, float max_norm,
 // The arguments are the fields of protocol::ScriptTiming.
 void paceline_policy_timing(double step_seconds, double side_seconds, double run_seconds);
 void paceline_policy_report(const char* kind, const char* text);  // A difference from one machine.
+// Adds a doubt to the run's summary. Unlike a difference, it does not wait for the next push.
+void paceline_policy_report_unchecked(const char* kind, const char* text);
 // The script has ended. `has_failed` says that the script has raised an exception.
 // Returns Return if the script need not wait for the run.
 int paceline_policy_finish(int has_failed);
@@ -45,6 +49,17 @@ std::size_t paceline_policy_views(float** addresses, std::uint64_t* counts, std:
 void paceline_policy_done();
 // Writes the `start` of the run's first script. It is known once next() has given a position.
 void paceline_policy_start(char* text, std::size_t size);
+
+// Sends the run the script's state for its checkpoints. With null, the run keeps its older state.
+void paceline_policy_give_state(const paceline::script::StateBuffer* state);
+// Returns the state that the script must load before its first batch, or null.
+paceline::script::StateBuffer* paceline_policy_first_state();
+// Asks the servers for their optimizer's state. The next function waits for the answer.
+void paceline_policy_fetch_optimizer();
+// Writes that state in the layout of paceline_policy_join(), and returns Return. After the run's
+// end, the state comes from its checkpoint. Returns Over if this machine has no such checkpoint.
+int paceline_policy_optimizer(float* vectors, std::size_t count, float* scalars,
+                              std::size_t scalar_count);
 
 // The worker is to leave the run after the step that it is in. Any thread may call this.
 void paceline_policy_drain();

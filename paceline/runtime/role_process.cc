@@ -282,6 +282,7 @@ struct Watched {
     if (embedded == nullptr) return outputs;
     if (const auto* received = std::get_if<core::Received>(&input))
       embedded->on_message(received->message);
+    embedded->on_state(worker.take_for_script());
     if (auto samples = worker.samples(); samples != known) embedded->on_samples(known = samples);
     return outputs;
   }

@@ -15,6 +15,7 @@
 #include "paceline/core/io.h"
 #include "paceline/os/events.h"
 #include "paceline/parameter_server/push/trainer.h"
+#include "paceline/parameter_server/worker/script_state_client.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/run_spec.h"
 
@@ -73,6 +74,7 @@ struct EmbeddedWorker {
   // The worker's thread calls these with each message, and with the lease that it has not used yet.
   std::function<void(const protocol::Message&)> on_message;
   std::function<void(const protocol::Lease&)> on_samples;
+  std::function<void(core::ps::ForScript)> on_state;  // It gets what is new, which may be nothing.
   // The worker calls this once. Afterwards the source must not block.
   std::function<void(const core::Stop&)> on_end;
 };

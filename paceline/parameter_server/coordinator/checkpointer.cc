@@ -14,12 +14,14 @@ constexpr int kMinIntervalOverWriteTime = 20;
 }  // namespace
 
 Checkpointer::Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-                           const Strategy& strategy, const DecisionLog& log, RunStats& stats)
+                           const Strategy& strategy, const DecisionLog& log, ScriptStates& scripts,
+                           RunStats& stats)
     : options_(options),
       out_(out),
       roster_(roster),
       strategy_(strategy),
       log_(log),
+      scripts_(scripts),
       stats_(stats) {}
 
 void Checkpointer::start(std::uint64_t samples) {
@@ -36,6 +38,16 @@ bool Checkpointer::is_due(std::uint64_t samples) const {
          (every > 0 && samples - last_.samples >= every);
 }
 
+bool Checkpointer::defer() {
+  collection_.reset();
+  is_deferred_ = scripts_.fetch();
+  return is_deferred_;
+}
+
+bool Checkpointer::take_deferred() {
+  return !scripts_.is_fetching() && std::exchange(is_deferred_, false);
+}
+
 void Checkpointer::begin(protocol::Decide& decide, Version version,
                          protocol::RunProgress progress) {
   stats_.checkpoints.problem.clear();
@@ -44,6 +56,7 @@ void Checkpointer::begin(protocol::Decide& decide, Version version,
                              .inputs = roster_.inputs(),
                              .start = roster_.start(),
                              .optimizer_configs = roster_.optimizer_configs(),
+                             .optimizer = roster_.script_state(),
                              .seed = options_.seed,
                              .dataset_size = roster_.dataset_size(),
                              .version = version,

@@ -6,6 +6,7 @@
 #include "paceline/core/outbox.h"
 #include "paceline/parameter_server/coordinator/decision_log.h"
 #include "paceline/parameter_server/coordinator/membership/roster.h"
+#include "paceline/parameter_server/coordinator/script_states.h"
 
 // The shards lie on several servers, and change with each update. A separate request would reach
 // the servers at different versions, and save a model that never existed. So the request travels
@@ -17,18 +18,26 @@ namespace paceline::core::ps {
 // on.
 //
 // Invariants: (1) all shards of a checkpoint have the same version; (2) periodic checkpoints take a
-// twentieth of the time at most.
+// twentieth of the time at most; (3) the main script's state is never newer than the shards. It
+// could otherwise be in an epoch that the resumed run has not reached.
 class Checkpointer {
  public:
   Checkpointer(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-               const Strategy& strategy, const DecisionLog& log, RunStats& stats);
+               const Strategy& strategy, const DecisionLog& log, ScriptStates& scripts,
+               RunStats& stats);
 
   // Begins training, with `samples` already applied.
   void start(std::uint64_t samples);
 
   bool is_writing() const { return writing_ > 0; }
-  bool is_idle() const { return !collection_ && !is_writing(); }
+  bool is_idle() const { return !is_deferred_ && !collection_ && !is_writing(); }
   bool is_due(std::uint64_t samples) const;
+
+  // Asks the main script for its state, and drops an open collection. If it returns true, call
+  // begin() only after take_deferred() has returned true.
+  bool defer();
+  bool is_deferred() const { return is_deferred_; }
+  bool take_deferred();
 
   // Adds the request for the shards to `decide`, which must be the next decision.
   void begin(protocol::Decide& decide, Version version, protocol::RunProgress progress);
@@ -62,7 +71,9 @@ class Checkpointer {
   const Roster& roster_;
   const Strategy& strategy_;
   const DecisionLog& log_;
+  ScriptStates& scripts_;
   RunStats& stats_;
+  bool is_deferred_ = false;
   std::optional<Collection> collection_;
   std::uint64_t number_ = 0;
   std::uint32_t writing_ = 0;  // checkpoints

@@ -29,7 +29,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       evaluations_(options_.evaluation.every_samples, first_incarnation(options_.history.term)),
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
-      checkpointer_(options_, out_, roster_, strategy_, log_, metrics_.stats()),
+      checkpointer_(options_, out_, roster_, strategy_, log_, scripts_, metrics_.stats()),
       admission_({options_, out_, roster_, detector_, metrics_.stats()}) {
   metrics_.resize(roster_.slots());
   startup_.emplace(
@@ -175,6 +175,7 @@ void Coordinator::advance() {
     shutdown_->collect();
     out_.log(Level::Info, cat("training ends: ", reason.why));
   }
+  if (checkpointer_.take_deferred()) training_->checkpoint();
   if (!shutdown_) return;
   if (const std::optional<Stop> outcome = shutdown_->outcome()) finish(*outcome);
 }
@@ -402,6 +403,7 @@ void Coordinator::tick() {
     if (server.process_id != 0 && server.up) log_.send_overdue(s);
   }
   remove_silent();
+  scripts_.tick();
   admit_deferred();
   if (is_finished_) return;
   if (training_) {
@@ -441,7 +443,7 @@ void Coordinator::on(const Saved& saved) {
 
 // If a checkpoint is on its way already, whoever waits will ask again.
 void Coordinator::on(const SaveNow&) {
-  if (training_ && !shutdown_ && checkpointer_.is_idle()) training_->checkpoint();
+  if (training_ && !shutdown_ && checkpointer_.is_idle()) training_->request_checkpoint();
 }
 
 // The run goes on from this checkpoint with other servers. The agent asks again if it is too early.
@@ -641,7 +643,11 @@ void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& tim
 }
 
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {
-  metrics_.differs({finding.kind, finding.text});
+  if (finding.effect == protocol::Finding::Effect::Unchecked) {
+    add_reason(metrics_.stats().pushes.unchecked, {finding.kind, finding.text});
+  } else {
+    metrics_.differs({finding.kind, finding.text});
+  }
 }
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye) {
@@ -651,9 +657,21 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Goodbye& goodbye)
 
 void Coordinator::from_worker(WorkerId worker, const protocol::Chunk& chunk,
                               const Payload& payload) {
-  if (!restore_) return;
+  if (!restore_) return scripts_.take(worker, chunk, payload);
   restore_->take(worker, chunk, payload);
   advance_restore();
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::ScriptState& state) {
+  scripts_.take(worker, state);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::FetchScriptState& request) {
+  scripts_.take(worker, request);
+}
+
+void Coordinator::from_worker(WorkerId worker, const protocol::ChunksTaken& taken) {
+  scripts_.take(worker, taken);
 }
 
 // ---- messages of anybody ----

@@ -79,6 +79,9 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
   void from_worker(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
+  void from_worker(WorkerId worker, const protocol::ScriptState& state);
+  void from_worker(WorkerId worker, const protocol::FetchScriptState& request);
+  void from_worker(WorkerId worker, const protocol::ChunksTaken& taken);
   // Messages from anybody.
   void from_node(NodeId node, const protocol::Join& join);
   void from_node(NodeId node, const protocol::Evaluated& evaluated);
@@ -120,6 +123,7 @@ class Coordinator {
   FailureLog failures_;
   FailureDetector detector_;
   HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
+  ScriptStates scripts_{options_, out_, roster_, metrics_.stats()};
   Checkpointer checkpointer_;
   Admission admission_;
   SlowdownWatch slowdown_{options_, roster_.machines(), metrics_.stats()};

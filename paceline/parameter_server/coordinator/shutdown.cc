@@ -72,6 +72,7 @@ bool Shutdown::awaits_evaluator() {
 
 std::optional<Stop> Shutdown::outcome() {
   if (is_abandoned_) return forced_stop();
+  if (checkpointer_.is_deferred()) since_ = out_.now();  // The servers are not asked yet.
   const bool is_complete = reason_.exit_code == ExitCode::Ok;
   if (const auto server = checkpointer_.missing_server()) {
     const Duration limit = options_.timeouts.save + roster_.transfer_time();

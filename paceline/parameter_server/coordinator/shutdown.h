@@ -26,7 +26,7 @@ class Shutdown {
   Shutdown(Parts parts, Stop reason, std::optional<Stop> requested);
 
   // Asks the servers for the model. Call it again if a shard was lost on the way.
-  void collect() { training_.checkpoint(); }
+  void collect() { training_.request_checkpoint(); }
   void save(Checkpoint model);
   bool has_model() const { return has_model_; }  // From then on the run needs no server.
 

@@ -96,7 +96,7 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
       !evaluations_.is_full()) {
     ask_evaluation(decide, false);
   }
-  if (has_updates && checkpointer_.is_due(ledger_.applied_units())) {
+  if (has_updates && checkpointer_.is_due(ledger_.applied_units()) && !checkpointer_.defer()) {
     checkpointer_.begin(decide, version_, progress());
   }
   if (options_.recording.decisions) {
@@ -244,6 +244,10 @@ void Training::publish(protocol::Decide decide) {
     if (each.node.role != Role::Worker || !roster_.caches_model({each.node.index})) continue;
     out_.send(each.node, protocol::CommitMarker{version_, numbered.progress});
   }
+}
+
+void Training::request_checkpoint() {
+  if (!checkpointer_.defer()) checkpoint();
 }
 
 void Training::checkpoint() {

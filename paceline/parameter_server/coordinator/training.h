@@ -74,6 +74,7 @@ class Training {
 
   void postpone(Duration time);  // The coordinator was frozen for `time`.
   void checkpoint();             // Takes a checkpoint now.
+  void request_checkpoint();     // The same, once the main script has sent its state.
   void evaluate_last();
 
   // ---- the end

@@ -29,6 +29,7 @@ struct TrainerInfo {
   std::uint64_t max_steps = 0;
   protocol::Profile profile = {};
   OwnMemory memory = {};  // Not sent.
+  bool has_script_state = false;
 
   std::uint64_t parameter_count() const { return float_count(tensors); }
 };

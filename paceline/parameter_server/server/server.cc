@@ -359,7 +359,7 @@ bool Server::apply(const protocol::Update& update, bool is_sent) {
 }
 
 void Server::serve(const protocol::Recipient& recipient) {
-  if (recipient.node == kCoordinator) return give_checkpoint(recipient.step);
+  if (recipient.node == kCoordinator) return give_state(kCoordinator, recipient.step);
   *served_flag(recipient.node) = true;
   protocol::Parameters head{recipient.incarnation, recipient.step, version_, merger_->ranks()};
   Payload payload = pulls_.encode(recipient, head);
@@ -376,8 +376,14 @@ bool* Server::served_flag(NodeId node) {
   return reader == readers_.end() ? nullptr : &reader->second.is_served;
 }
 
-void Server::give_checkpoint(Step number) {
-  out_.send(kCoordinator, protocol::ShardState{number, version_, shard_.scalars()},
+void Server::take(NodeId from, const protocol::FetchOptimizer& request) {
+  if (from.role != Role::Worker) return;
+  if (initialised_) return give_state(from, request.number);
+  out_.send(from, protocol::ShardState{request.number});
+}
+
+void Server::give_state(NodeId to, std::uint64_t number) {
+  out_.send(to, protocol::ShardState{number, version_, shard_.scalars()},
             shard_.parameters_and_state());
 }
 

@@ -75,6 +75,7 @@ class Server {
   void take(NodeId from, const protocol::Push& push, const Payload& payload);
   void take(NodeId from, const protocol::PushQuery& query);
   void take(NodeId from, const protocol::Pull& pull);
+  void take(NodeId from, const protocol::FetchOptimizer& request);
   void take(NodeId from, const protocol::Decide& decide);
   void take(NodeId from, const protocol::Extension& extension, const Payload& payload);
   void take(NodeId from, const protocol::Ping& ping);
@@ -90,7 +91,7 @@ class Server {
   bool recode(const protocol::Coding& coding);
   bool apply(const protocol::Update& update, bool is_sent);
   void serve(const protocol::Recipient& recipient);
-  void give_checkpoint(Step number);
+  void give_state(NodeId to, std::uint64_t number);
   bool* served_flag(NodeId node);
   ServerView view() const;
   void follow();

@@ -40,6 +40,8 @@ void Worker::on(const Received& received) {
       out_.send(from, protocol::Pong{message.number});
     } else if constexpr (requires { from_coordinator(message); }) {
       if (is_coordinator) from_coordinator(message);
+    } else if constexpr (requires { from_coordinator(message, payload); }) {
+      if (is_coordinator) from_coordinator(message, payload);
     } else if constexpr (requires { from_server(from.index, message); }) {
       if (is_server) from_server(from.index, message);
     } else if constexpr (requires { from_server(from.index, message, payload); }) {
@@ -66,6 +68,7 @@ void Worker::on(const PeerUp& up) {
   }
   if (!links_.set(up.node, true, out_.now()) || !stay_) return;
   stay_->shards.ask_again(up.node.index, true, awaited_step());
+  script_.link_changed(up.node.index);
   say_ready_if_prepared();
 }
 
@@ -93,6 +96,7 @@ void Worker::abandon() {
 
 void Worker::join() {
   session_.begin_attempt();
+  script_.rejoin();
   backoff_.reset(out_.now());
   send_join();
 }
@@ -114,7 +118,8 @@ void Worker::send_join() {
                            .caches_model = options_.caches_model,
                            .in_flight = stay_ ? stay_->steps.in_flight() : protocol::InFlight{},
                            .profile = trainer.profile,
-                           .cached = cached_.marker()});
+                           .cached = cached_.marker(),
+                           .has_script_state = trainer.has_script_state});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {
@@ -127,6 +132,7 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
     }
   }
   session_.apply(SessionEvent::Welcome);
+  script_.take(welcome);
   // The worker obeys even if it is ready, because the worker that was asked before may have died.
   if (welcome.initialise) {
     stay_->shards.initialise(pool_, options_.state_vectors, options_.state_scalars);
@@ -147,6 +153,7 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
   backoff_.reset(out_.now());
   links_.connect(welcome.shards, out_);
+  script_.use_servers(welcome.shards);
   stay_.emplace(Stay{welcome.incarnation, std::move(*maker), StepRunner(welcome.incarnation),
                      ShardClient(out_, links_, welcome.incarnation, welcome.shards),
                      PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
@@ -161,6 +168,7 @@ void Worker::from_server(std::uint32_t server, const protocol::Initialised&) {
 
 void Worker::say_ready_if_prepared() {
   if (session_.state() != SessionState::Preparing || !stay_->shards.is_prepared()) return;
+  if (script_.awaits_first_state()) return;
   session_.apply(SessionEvent::Prepared);
   backoff_.reset(out_.now());
   out_.send(kCoordinator, protocol::Ready{stay_->incarnation});
@@ -231,15 +239,6 @@ void Worker::on(const GradientComputed& computed) {
   const Time floor = slot_.hold(computed);
   if (out_.now() < floor) return out_.emit(SetTimer{TimerId::StepFloor, floor});
   finish_batch();
-}
-
-// The step floor imitates a slower machine, and the script's own clock does not see it.
-void Worker::on(const FromScript& said) {
-  const auto* timing = std::get_if<protocol::ScriptTiming>(&said.message);
-  if (timing == nullptr) return;
-  protocol::ScriptTiming floored = *timing;
-  floored.step_seconds = std::max(timing->step_seconds, to_seconds(options_.step_floor));
-  if (stay_) out_.send(kCoordinator, floored);
 }
 
 void Worker::finish_batch() {
@@ -350,6 +349,7 @@ void Worker::tick() {
   if (was_frozen || !session_.is_welcome() || now - session_.heard() > kFrozen) links_.forgive(now);
   step_aside_if_cut_off();
   leave_if_drained();
+  if (session_.is_ready()) script_.ask_servers();
   if (session_.state() == SessionState::Stopped || !backoff_.is_due(now)) return;
   if (session_.is_linked() && !session_.is_welcome()) send_join();
   if (!stay_) return;
@@ -390,6 +390,39 @@ void Worker::from_server(std::uint32_t server, const protocol::Pong& pong) {
 void Worker::ask_for_samples() {
   if (session_.state() != SessionState::Training || slot_.has_work()) return;
   out_.send(kCoordinator, protocol::Ask{stay_->incarnation, stay_->steps.next_step()});
+}
+
+// ---- the script ----
+
+void Worker::on(const FromScript& said) {
+  if (std::holds_alternative<protocol::FetchOptimizer>(said.message)) {
+    script_.fetch_optimizer();
+    if (session_.is_ready()) script_.ask_servers();
+  } else if (std::holds_alternative<protocol::ScriptState>(said.message)) {
+    if (session_.is_welcome()) script_.give(said.payload);
+  } else if (const auto* timing = std::get_if<protocol::ScriptTiming>(&said.message)) {
+    // The step floor imitates a slower machine, and the script's own clock does not see it.
+    protocol::ScriptTiming floored = *timing;
+    floored.step_seconds = std::max(timing->step_seconds, to_seconds(options_.step_floor));
+    if (stay_) out_.send(kCoordinator, floored);
+  } else if (stay_) {
+    out_.send(kCoordinator, said.message);
+  }
+}
+
+void Worker::from_coordinator(const protocol::ScriptState& state) {
+  script_.take(state);
+  say_ready_if_prepared();
+}
+
+void Worker::from_coordinator(const protocol::Chunk& chunk, const Payload& payload) {
+  script_.take(chunk, payload);
+  say_ready_if_prepared();
+}
+
+void Worker::from_server(std::uint32_t server, const protocol::ShardState& head,
+                         const Payload& payload) {
+  script_.take(server, head, payload);
 }
 
 // ---- the cached model ----

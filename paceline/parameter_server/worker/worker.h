@@ -12,6 +12,7 @@
 #include "paceline/parameter_server/quantization/pull_decoder.h"
 #include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/compute_slot.h"
+#include "paceline/parameter_server/worker/script_state_client.h"
 #include "paceline/parameter_server/worker/session.h"
 #include "paceline/parameter_server/worker/shard_client.h"
 #include "paceline/parameter_server/worker/step_runner.h"
@@ -61,6 +62,7 @@ class Worker {
 
   // The samples that its trainer may read ahead. The incarnation is 0 if it knows of none.
   protocol::Lease samples() const { return stay_ ? stay_->steps.samples() : protocol::Lease{}; }
+  ForScript take_for_script() { return script_.take_news(); }
 
  private:
   // All that belongs to one incarnation.
@@ -96,6 +98,10 @@ class Worker {
   void from_coordinator(const protocol::Lease& lease);
   void from_coordinator(const protocol::Dropped& dropped);
   void from_coordinator(const protocol::FetchWeights& wanted);
+  void from_coordinator(const protocol::FetchScriptState& request) { script_.take(request); }
+  void from_coordinator(const protocol::ChunksTaken& taken) { script_.take(taken); }
+  void from_coordinator(const protocol::ScriptState& state);
+  void from_coordinator(const protocol::Chunk& chunk, const Payload& payload);
   void from_coordinator(const protocol::Finish& finish);
   // The worker has an incarnation when it takes these.
   void from_server(std::uint32_t server, const protocol::Initialised&);
@@ -105,6 +111,7 @@ class Worker {
   void from_server(std::uint32_t server, const protocol::PushRefused& refused);
   void from_server(std::uint32_t server, const protocol::Extend& question);
   void from_server(std::uint32_t server, const protocol::Pong& pong);
+  void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
 
   void join();
   void send_join();
@@ -140,6 +147,7 @@ class Worker {
   WorkerOptions options_;
   BufferPool& pool_;
   CachedModel cached_;
+  ScriptStateClient script_{out_, links_, pool_, options_.trainer.parameter_count()};
 };
 
 }  // namespace paceline::core::ps

@@ -102,6 +102,37 @@ TEST_F(WorkerTest, ReadyOnlyWhenItsFirstParametersAreAcknowledged) {
               SizeIs(1));
 }
 
+TEST_F(WorkerTest, ReadyOnlyWhenItHasTheScriptsState) {
+  const auto request = sent<protocol::FetchScriptState>(
+      step(from(kCoordinator, protocol::Welcome{.attempt = 1,
+                                                .incarnation = 1,
+                                                .shards = {{0, "s0", 0, 1}, {1, "s1", 1, 1}},
+                                                .has_script_state = true})));
+  const std::uint64_t number = request.at(0).number;
+  EXPECT_THAT(sent<protocol::Ready>(servers_up()), IsEmpty());
+  step(from(kCoordinator, protocol::ScriptState{number, sizeof(float)}));
+  const Outputs complete = step(from(kCoordinator, protocol::Chunk{number, 0}, payload_of({5})));
+  EXPECT_THAT(sent<protocol::Ready>(complete), SizeIs(1));
+  EXPECT_THAT(floats(worker_->take_for_script().first_state), ElementsAre(5));
+}
+
+TEST_F(WorkerTest, AsksForTheOptimizersStateAgainOnlyOnANewLink) {
+  computing();
+  const auto answer = [&](std::uint32_t server, const protocol::FetchOptimizer& request) {
+    step(from(server_node(server), protocol::ShardState{request.number}, payload_of({1, 2})));
+  };
+  const auto first = sent<protocol::FetchOptimizer>(step(FromScript{protocol::FetchOptimizer{}}));
+  answer(0, first.at(0));
+  EXPECT_THAT(sent<protocol::FetchOptimizer>(tick()), IsEmpty());
+  step(PeerDown{server_node(1)});
+  step(PeerUp{server_node(1)});
+  const auto again = sent<protocol::FetchOptimizer>(tick());
+  ASSERT_THAT(again, SizeIs(1));
+  EXPECT_FALSE(worker_->take_for_script().optimizer);
+  answer(1, again[0]);
+  EXPECT_THAT(worker_->take_for_script().optimizer.value().shards, SizeIs(2));
+}
+
 // Its gradient, its push and its lease belong to the incarnation before.
 TEST_F(WorkerTest, ExpelledItJoinsAnewAndForgetsAll) {
   computing();

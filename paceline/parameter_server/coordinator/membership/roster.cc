@@ -20,10 +20,10 @@ constexpr std::uint64_t kMaxReadAhead = 1U << 20U;  // samples
 constexpr std::size_t kMaxReplaced = 16;
 
 // `start` is the JSON text of protocol::Join::start.
-std::uint64_t first_step(const std::string& start) {
+std::uint64_t count_in(const std::string& start, const char* key) {
   const auto said = parse_json_or_null(start, kPeerJson);
-  const auto step = said.find("step");
-  return step != said.end() && step->is_number_unsigned() ? step->get<std::uint64_t>() : 0;
+  const auto count = said.find(key);
+  return count != said.end() && count->is_number_unsigned() ? count->get<std::uint64_t>() : 0;
 }
 
 tl::unexpected<Error> misfit(std::string why) {
@@ -167,7 +167,9 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
     start_ = options_.history.resume ? options_.history.resume->start : join.start;
   split_ = split;
   last_position_ =
-      split.positions * (join.max_steps - std::min(join.max_steps, first_step(start_)));
+      split.positions * (join.max_steps - std::min(join.max_steps, count_in(start_, "step")));
+  epoch_offset_ = split.positions * count_in(start_, "epoch_step") % join.dataset_size;
+  if (options_.history.resume) script_state_ = options_.history.resume->optimizer;
   parameter_count_ = join.parameter_count;
   return {};
 }
@@ -281,6 +283,7 @@ Roster::Answer Roster::admit(WorkerId id, const protocol::Join& join, Time now) 
   worker.attempt = join.attempt;
   worker.heard = now;
   worker.caches_model = join.caches_model;
+  worker.has_script_state = join.has_script_state;
   worker.reads_ahead = std::min(join.reads_ahead, kMaxReadAhead);
   return {JoinStatus::Admitted, worker.incarnation};
 }
@@ -359,7 +362,8 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
       .incarnation = is_worker ? incarnation(WorkerId{node.index}) : 0,
       .initialise = is_worker && initialiser_ == WorkerId{node.index} && !all_initialised(),
       .seed = options_.seed,
-      .start = start_};
+      .start = start_,
+      .has_script_state = is_worker && script_state_ && has_script_state({node.index})};
   if (strategy_.group()) welcome.coding = strategy_.group()->coding();
   const auto cut = cuts();
   for (std::uint32_t s = 0; s < options_.servers; ++s) {

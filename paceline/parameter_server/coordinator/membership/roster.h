@@ -81,7 +81,7 @@ class Roster {
   std::uint64_t max_shards(const protocol::Join& join) const;
   bool has_model() const { return !first_.tensors.empty(); }
   const BatchSplit& split() const { return split_; }
-  Epochs epochs() const { return {first_.dataset_size, last_position_}; }
+  Epochs epochs() const { return {first_.dataset_size, last_position_, epoch_offset_}; }
   std::uint64_t parameter_count() const { return parameter_count_; }
   std::uint64_t dataset_size() const { return first_.dataset_size; }
   const std::vector<Tensor>& tensors() const { return first_.tensors; }
@@ -91,6 +91,9 @@ class Roster {
   const std::string& start() const { return start_; }                // See protocol::Join::start.
   std::vector<protocol::OptimizerConfig> optimizer_configs() const;  // For the servers.
   std::uint64_t shard_size(std::uint32_t server) const;              // floats
+  // The newest state of the main script (script_states.h), or null.
+  const Payload& script_state() const { return script_state_; }
+  void set_script_state(Payload state) { script_state_ = std::move(state); }
 
   // ---- servers
   // Returns false if a new process has replaced the server, and so lacks its shard.
@@ -118,6 +121,7 @@ class Roster {
   std::uint32_t slots() const { return static_cast<std::uint32_t>(workers_.size()); }
   std::uint64_t reads_ahead(WorkerId worker) const { return workers_[worker.value].reads_ahead; }
   bool caches_model(WorkerId worker) const { return workers_[worker.value].caches_model; }
+  bool has_script_state(WorkerId worker) const { return workers_[worker.value].has_script_state; }
   Time empty_since() const { return empty_since_; }  // Valid if count() is 0.
   void ready(WorkerId worker);
   bool is_in(WorkerId worker) const { return incarnation(worker) != 0; }
@@ -157,6 +161,7 @@ class Roster {
     bool is_dead = false;  // Its process has ended for good, or its machine is absent.
     bool ready = false;
     bool caches_model = false;
+    bool has_script_state = false;
     Incarnation incarnation = 0;  // 0 while the slot is empty.
     std::uint64_t process_id = 0;
     std::uint64_t attempt = 0;  // The Join::attempt that began this incarnation.
@@ -183,9 +188,11 @@ class Roster {
 
   std::uint64_t parameter_count_ = 0;  // Floats. 0 until a worker has joined.
   std::uint64_t last_position_ = 0;    // See Epochs::last.
+  std::uint64_t epoch_offset_ = 0;     // See Epochs::offset.
   protocol::Join first_;               // The first worker's request. Empty until it comes.
   std::string start_;                  // If the history has none, the first worker sets it.
   BatchSplit split_;
+  Payload script_state_;
 };
 
 }  // namespace paceline::core::ps

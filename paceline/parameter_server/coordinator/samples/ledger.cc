@@ -121,13 +121,14 @@ void Ledger::settle(std::uint64_t begin, std::uint64_t count) {
 }
 
 void Ledger::extend(const Epochs& epochs) {
-  const std::uint64_t rest = epochs.size - samples_ % epochs.size;
+  const std::uint64_t rest = epochs.size - epochs.index_of(samples_);
   samples_ += epochs.last > samples_ ? std::min(rest, epochs.last - samples_) : rest;
 }
 
 bool Ledger::is_at_stop(const Epochs& epochs) const {
   const std::uint64_t settled = applied_ + skipped_;
-  return settled > 0 && epochs.size > 0 && (settled % epochs.size == 0 || settled == epochs.last);
+  return settled > 0 && epochs.size > 0 &&
+         (epochs.index_of(settled) == 0 || settled == epochs.last);
 }
 
 protocol::RunProgress Ledger::progress(const protocol::PolicyState& policy) const {
@@ -148,7 +149,7 @@ void Ledger::restore(const protocol::RunProgress& progress, const Epochs& epochs
   skipped_ = progress.samples_skipped;
   applied_ -= skipped_;
   if (epochs.size > 0) {
-    samples_ = next_ - next_ % epochs.size;
+    samples_ = next_ - std::min(next_, epochs.index_of(next_));
     while (samples_ < next_ || is_done()) extend(epochs);
   }
   samples_ = std::max(samples_, next_);

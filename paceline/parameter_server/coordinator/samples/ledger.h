@@ -29,6 +29,11 @@ struct Batch {
 struct Epochs {
   std::uint64_t size = 0;  // Samples in an epoch, or 0 if the run has a budget.
   std::uint64_t last = 0;  // Position at which the run also stops. 0: nobody has named one.
+  // Samples of the first epoch that a script has trained before its own checkpoint.
+  std::uint64_t offset = 0;
+
+  // Returns how many samples of its epoch come before that position.
+  std::uint64_t index_of(std::uint64_t position) const { return (offset + position) % size; }
 };
 
 // The ledger knows whether each sample of the run's stream is free, leased, applied or skipped

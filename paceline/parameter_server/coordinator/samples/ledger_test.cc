@@ -63,6 +63,18 @@ TEST(Ledger, WhatOneWorkerCannotComputeAnotherTriesOnce) {
   EXPECT_FALSE(ledger.is_done());
 }
 
+TEST(Ledger, AStreamMayBeginInsideAnEpoch) {
+  const Epochs epochs{.size = 10, .offset = 7};
+  Ledger ledger(0);
+  ledger.restore({}, epochs);
+  ASSERT_EQ(ledger.samples(), 3U);
+  ledger.applied(*ledger.lease(kOne, 3, 3, false));
+  EXPECT_TRUE(ledger.is_at_stop(epochs));
+  Ledger resumed(0);
+  resumed.restore({.samples = 12, .settled = {{0, 12}}}, epochs);
+  EXPECT_EQ(resumed.samples(), 13U);
+}
+
 // Promise 6, in any order: every sample is applied once.
 TEST(Ledger, AppliesEverySampleOnce) {
   constexpr std::uint64_t kSamples = 20'000;
