@@ -116,6 +116,7 @@ def prepare(
         False declares that your training depends on no count of iterations, such as `step += 1`, the index of `enumerate` or the
         patience of an early stop. A count for printing does no harm. A worker may repeat or skip iterations. Without the declaration
         the verdict is then at best `unchecked`, and a run with `--exact` waits for late workers.
+        Under `--sync`, a loop without the declaration gets a warning, and ends with its learning-rate schedule.
         False also declares that you give any averaged weights to `register_average`.
     after_refresh
         Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to clip them.
@@ -307,6 +308,7 @@ def register_average(average: Any) -> None:
     """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up. Without a run it does nothing.
 
     Call it before the first batch. Update the average on all workers, under `if paceline.should_step():`.
+    Under `--sync` a worker makes only some steps. The run then repeats the update of an `AveragedModel` for the other steps.
 
     Parameters
     ----------

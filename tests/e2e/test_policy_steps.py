@@ -2,10 +2,11 @@
 
 import re
 import runpy
+import signal
 
 import pytest
 import torch
-from conftest import run_script
+from conftest import DEADLINE, run_script, start_script, wait_for_file
 from test_split_batches import run
 
 SCRIPT = """
@@ -233,3 +234,51 @@ def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, mo
     monkeypatch.chdir(tmp_path)
     alone = runpy.run_path("train.py")["model"].weight
     assert 1e-6 < (weights["weight"] - alone).abs().max() < 1e-2
+
+
+# Without the run's checkpoint, a resume could get back neither the average, nor the scale, nor a scheduler that takes a metric.
+STOPPED = """
+import pathlib, sys, torch, paceline
+
+model = torch.nn.Linear(1, 1)
+optimizer = torch.optim.AdamW(model.parameters(), lr=1)
+scheduler = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer, factor=0.99, patience=0, eps=0)
+scaler = torch.amp.GradScaler("cpu", init_scale=1)
+average = torch.optim.swa_utils.AveragedModel(model)
+loader = torch.utils.data.DataLoader(torch.ones(8, 1))
+paceline.prepare(model, optimizer, loader, scheduler, scaler, depends_on_iteration_count=False)
+paceline.register_average(average)
+try:
+    for epoch in range(int(pathlib.Path("epochs").read_text())):
+        for inputs in loader:
+            optimizer.zero_grad()
+            scaler.scale(model(inputs).sum()).backward()
+            scaler.step(optimizer)
+            scaler.update(4.0 if paceline.steps() == 1 else None)
+            average.update_parameters(model)
+            if paceline.is_main() and epoch == 3:
+                pathlib.Path("trained").touch()
+        scheduler.step(1.0)
+finally:
+    if paceline.is_main():
+        adam_steps = optimizer.state_dict()["state"][0]["step"]
+        print(epoch, int(average.n_averaged), scaler.get_scale(), optimizer.param_groups[0]["lr"], float(adam_steps))
+"""
+
+
+@pytest.mark.full
+def test_a_stop_and_a_resume_keep_the_state_of_the_script_and_of_the_servers(tmp_path):
+    (script := tmp_path / "train.py").write_text(STOPPED)
+    (tmp_path / "epochs").write_text("1000000")
+    options = ["-np", 2, "--sync", "ssp:0", "--step-floor-ms", 20, "--set", "cluster.servers=2"]
+    first = start_script(script, options=options, cwd=tmp_path)
+    wait_for_file(first, tmp_path, "trained")
+    first.send_signal(signal.SIGINT)
+    output, errors = first.communicate(timeout=DEADLINE)
+    epoch, *_, adam_steps = map(float, output.split())
+    assert adam_steps >= 24, f"the handler of Ctrl+C gets the state of the run's checkpoint\n{errors}"
+    (tmp_path / "epochs").write_text(str(epochs := int(epoch) + 4))
+    done = run_script(script, options=["--resume", "latest"], cwd=tmp_path)
+    expected = [epochs - 1, 8 * epochs, 4, 0.99 ** (epochs - 1)]
+    *found, adam_steps = map(float, done.stdout.split())
+    assert found == pytest.approx(expected) and adam_steps >= 8 * epochs, done.stderr

@@ -426,7 +426,8 @@ for step in range(50):
     nn.functional.cross_entropy(model(x[rows]), y[rows]).backward()
     optimizer.step()
     print(nn.functional.cross_entropy(model(x), y).item())
-optimizer.state_dict()
+for state in optimizer.state_dict()["state"].values():  # The servers send it.
+    print(*(state[key].flatten()[-1].item() for key in sorted(state)))
 """
 
 
@@ -445,7 +446,6 @@ def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypat
     done = run_script(tmp_path / "train.py", *optimizer, 2, options=options, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert list(map(float, done.stdout.split())) == pytest.approx(expected, abs=1e-4)
-    assert "optimizer.state_dict() has no momentum" in done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert (summary["policy"], summary["verdict"]) == ("bsp", "different") and "fewer steps than one machine" in done.stderr
 

@@ -3,17 +3,20 @@
 import ctypes
 import functools
 import json
+import math
 import random
 import types
 
 import pytest
 import torch
+from paceline._adapters.loops import LoaderLoop
 from paceline._engines import policy
 from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._engines.stopwatch import Stopwatch
+from paceline._state.schedule_end import known_end
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
 from paceline._step.update_guard import warn_of_step_outside_loop
@@ -27,6 +30,9 @@ class Library:
         self.vector, self.offsets, self.pushes, self.differences = torch.ones(100), [], [], []
         calls = {"next": self.next, "upcoming": self.upcoming, "end_step": self.end_step, "write": self.write}
         calls |= {"announce": self.offsets.append, "report": lambda kind, _: self.differences.append(kind)}
+        self.doubts = {}
+        calls["finish"] = lambda _: policy._Answer.RETURN
+        calls["report_unchecked"] = lambda kind, text: self.doubts.setdefault(kind.decode(), text.decode())
         calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
         self.functions = types.SimpleNamespace()
         for name in json.loads(environment.library().paceline_interface())["functions"]:
@@ -252,3 +258,97 @@ def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypat
     warn_of_step_outside_loop.cache_clear()
     optimizer.step()
     assert "`paceline run --resume latest`" in caplog.text
+
+
+def own_loop(monkeypatch, positions, factor, averages=lambda _: [], **options):
+    """The main worker's own loop has epochs of ten batches, and a `LambdaLR` with this function."""
+    library = Library(positions, {"step": 0, "epoch": 0})
+    monkeypatch.setattr(policy, "library", lambda: library.functions)
+    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
+    model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10))
+    optimizer = torch.optim.SGD(model.parameters(), lr=1)
+    scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, factor)
+    session = Session(Settings(policy="asp"))
+    session.add(model, optimizer, scheduler)
+    session.configure(**options)
+    for average in averages(model):
+        session.add_average(average)
+    LoaderLoop(session, loader, 1)
+    return session, library, loader, optimizer, scheduler
+
+
+def cosine(step, num_training_steps=14):
+    return (1 + math.cos(math.pi * step / num_training_steps)) / 2
+
+
+def test_a_loop_with_its_own_counter_ends_with_its_schedule(monkeypatch, caplog):
+    session, library, loader, optimizer, scheduler = own_loop(monkeypatch, [0, 3, 9, 10, 12, 15, 17, 20, 30], cosine)
+    seen = []
+    for _ in range(3):
+        for _ in loader:
+            optimizer.step()
+            scheduler.step()
+            seen.append(session.progress.updates)
+    session.finish()
+    assert [rates for rates, *_ in library.pushes][1:] == [[cosine(step)] for step in (3, 9, 10, 12)]
+    assert seen == [1, 4, 10, 11, 13, 14, 14], "the loop sees the last step, and its third epoch gets a dummy"
+    assert scheduler.get_last_lr() == [0]
+    assert "made 14 steps, and the main script's loop has counted 5" in library.doubts["own_counter"]
+    assert caplog.text.count("set the limit in epochs") == caplog.text.count("schedule has ended at step 14") == 1
+
+
+@pytest.mark.parametrize("interval, is_declared", [("epoch", False), ("step", True)])
+def test_other_loops_end_as_alone(monkeypatch, caplog, interval, is_declared):
+    positions = [0, 3, 12, 15, 17, 20]
+    _, library, loader, optimizer, scheduler = own_loop(monkeypatch, positions, cosine, depends_on_iteration_count=not is_declared)
+    for _ in range(2):
+        for _ in loader:
+            optimizer.step()
+            if interval == "step":
+                scheduler.step()
+        if interval == "epoch":
+            scheduler.step()
+    assert len(library.pushes) == 5 and ("limit in epochs" in caplog.text) != is_declared
+
+
+def test_a_worker_that_comes_after_the_schedule_pushes_nothing_and_cannot_loop_for_ever(monkeypatch):
+    _, library, loader, optimizer, scheduler = own_loop(monkeypatch, [15, 16, 20], cosine)
+    with pytest.raises(InvalidArgument, match="waits for more steps"):
+        for _ in range(2000):
+            for _ in loader:
+                optimizer.step()
+                scheduler.step()
+    assert not library.pushes
+
+
+def with_floor(num_training_steps):
+    return lambda step: max(0.1, 1 - step / num_training_steps)
+
+
+@pytest.mark.parametrize(
+    "factor, end",
+    [
+        (lambda step: max(0, min((step - 3) / 5, 1 - step / 20)), 20),
+        (functools.partial(cosine, num_training_steps=10**6), 10**6),
+        (with_floor(30), 30),
+        (lambda step: 0.5**step, None),
+        (lambda step: [1, 0.5][step], None),
+    ],
+    ids=["late warm-up", "Transformers", "Diffusers", "underflow", "error"],
+)
+def test_the_end_of_a_schedule(factor, end):
+    optimizer = torch.optim.SGD(torch.nn.Linear(1, 1).parameters())
+    assert known_end(torch.optim.lr_scheduler.LambdaLR(optimizer, factor)) == end
+
+
+@pytest.mark.parametrize("updated, count", [(range(10), 10), (range(3, 10), 8), ([0, 5], 2)], ids=["always", "after a warm-up", "at times"])
+def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, updated, count):
+    session, library, loader, optimizer, _ = own_loop(
+        monkeypatch, [0, 1, 3, 5, 4, 8, 10], cosine, lambda model: [torch.optim.swa_utils.AveragedModel(model)]
+    )
+    (average,), (model,) = session.components.averages, session.components.models
+    for batch in loader:
+        optimizer.step()
+        if batch.item() in updated:
+            average.update_parameters(model)
+    assert average.n_averaged == count and ("averaged_weights" in library.doubts) == (count == 2)

@@ -91,9 +91,16 @@ def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = Non
     return result
 
 
-def skip_first_batches(usual: Callable[..., Any], dataloader: Any, *args: Any, **kwargs: Any) -> Any:
-    """A script that resumes trains the rest of an epoch from a new loader."""
-    rest = usual(dataloader, *args, **kwargs)
+def skip_first_batches(usual: Callable[..., Any], dataloader: Any, num_batches: int = 0) -> Any:
+    """A script that resumes trains the rest of an epoch from a new loader.
+
+    A new loader begins a new training, which the servers do not allow. So under a policy the run starts inside the old loader's epoch.
+    """
+    rest, session = usual(dataloader, num_batches), current()
+    if session.settings.policy and not session.has_joined and hasattr(dataloader, "watch_for_paceline") and length_of(rest):
+        index = num_batches // dataloader.gradient_state.num_steps
+        session.start_at(max(index, session.progress.step), session.progress.epoch, index)
+        return dataloader
     if hasattr(dataloader, "watch_for_paceline") and length_of(rest) != 0:
         if rest.batch_sampler is not None and not hasattr(rest.batch_sampler, "batch_size"):
             rest.batch_sampler.batch_size = getattr(dataloader.batch_sampler, "batch_size", None)
@@ -113,7 +120,9 @@ def patch_accumulation(kind: type, has_micro_batches: bool) -> None:
                 current().counters.on_framework_window()
                 accelerator.sync_gradients = step.ends_window
             yield
-        if step and not step.window.is_dry_run:  # The script should count a dry run, in place of a step that this worker misses meanwhile.
+        # The script should count a dry run, in place of a step that this worker misses meanwhile. It should also count the dummies after
+        # the end of its schedule, because its loop may wait for that count.
+        if step and not step.window.is_dry_run and not current().cursor.is_past_schedule:
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))

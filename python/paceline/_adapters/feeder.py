@@ -139,11 +139,6 @@ class Feeder:
         session = self.session
         if self._start and self.is_main:
             self.decisions.publish(session.progress.step, session.cursor.epoch + self.is_shared)
-        if not self._start and session.settings.policy and session.settings.is_resumed and self.is_main and self.decisions.deciders:
-            logger.warning(
-                "paceline: under %s, a resumed framework forgets its best checkpoint, and may delete it. Copy it first",
-                advice.SERVER_OPTION,
-            )
         self._start = self._start or (session.progress.step, session.progress.epoch)
         if not self.is_shared:
             if session.cursor.epoch < 0:

@@ -152,7 +152,7 @@ class Callbacks:
         self._timers = [callback for callback in trainer.callbacks if _is(callback, "Timer")]
         for number, callback in enumerate(trainer.callbacks):
             is_swa = _is(callback, "StochasticWeightAveraging")  # Its state is its average and its scheduler.
-            if not session.settings.policy and (is_swa or _is(callback, "WeightAveraging")):
+            if is_swa or _is(callback, "WeightAveraging"):
                 session.add_average(_compat.LightningAverage(callback))
             if _has_state(callback) and not is_swa and callback not in self._timers:
                 name = type(callback).__name__

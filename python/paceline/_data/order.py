@@ -386,11 +386,15 @@ class Order(Seeds):
         return zlib.crc32(repr(numbers).encode())
 
     def state_dict(self, epoch: int) -> dict[str, Any]:
+        if self.run_seed is not None:  # Each worker derives the order by itself.
+            return {}
         numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
         digest = self.digest(epoch) if self._is_repeatable else None  # The run has named such a sampler, and must still be able to resume.
         return {"states": self._states, "numbers": numbers, "digest": digest, "attributes": self._attributes}
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
+        if self.run_seed is not None:
+            return
         SamplerAttributes(self._samplers).check(received["attributes"])
         self.foreign_seeds, self._epoch_shift, draws_seed = map(int, received["numbers"])
         self._draws_seed = bool(draws_seed)

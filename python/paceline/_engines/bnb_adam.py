@@ -34,6 +34,11 @@ def plain_state(state: dict[str, Any]) -> dict[str, Any]:
     return state and {"step": state["step"], "exp_avg": _moment(state, 1), "exp_avg_sq": _moment(state, 2)}
 
 
+def own_state(plain: dict[str, torch.Tensor]) -> dict[str, object]:
+    """Undoes `plain_state`. bitsandbytes keeps moments that it loads in 32 bits, also if it would begin with 8."""
+    return {"step": round(plain["step"].item()), "state1": plain["exp_avg"], "state2": plain["exp_avg_sq"]}
+
+
 def _moment(state: dict[str, Any], number: int) -> torch.Tensor:
     """In 8 bits, each byte selects an entry of a table. Each block of 2^k bytes has its own scale."""
     stored: torch.Tensor = state[f"state{number}"].cpu()

@@ -14,6 +14,7 @@ import io
 import itertools
 import json
 import math
+import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from ctypes import c_uint64, c_void_p
@@ -26,6 +27,7 @@ from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part
 from paceline._base.clock import clock
 from paceline._base.environment import Settings, library
 from paceline._data.order import Order
+from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
 from paceline._engines.server_optimizer import ServerOptimizer
 from paceline._engines.stopwatch import Stopwatch
@@ -38,12 +40,14 @@ from paceline.errors import InvalidArgument
 _MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
 _MAX_START = 16384  # Bytes of a text in a message.
+_MAX_FINDING = 500  # Characters. protocol::Finding allows 2000 bytes.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
+_FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 
 # Values of paceline/python_bridge/exchange.h.
-_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER HOLD", start=0)
+_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER HOLD STATE", start=0)
 
 
 def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
@@ -128,9 +132,9 @@ class PolicyBackend:
         self._push.take_over_clipping()
         self._guard = WeightGuard(replica.model, self._library.paceline_policy_read, report_difference)
         self._own_weights = replica.model.sample(2)
+        self._state = PolicyState(self._library, settings, replica, self._servers, self._fetch_optimizer)
+        self._report_unchecked = functools.cache(self._library.paceline_policy_report_unchecked)
         progress = replica.progress
-        if enrollment.epoch_steps:
-            progress.epoch_start = progress.run_start  # The stream begins with an epoch, so an interrupted one begins anew.
         self._last_step = progress.run_start + enrollment.last_step if enrollment.last_step else 0
         self._join(settings)
         if text := self._servers.substitution:
@@ -147,7 +151,9 @@ class PolicyBackend:
         if not self._has_position:
             self._has_position = True
             self._adopt_start()
-        reached = min(part.step, self._last_step - progress.run_start) if self._last_step else part.step
+            self._is_restored |= self._state.begin()
+        last_step = self._last_step or self._replica.last_scheduled_step
+        reached = min(part.step, last_step - progress.run_start) if last_step else part.step
         if self._is_restored:
             self._is_restored = False
             return Pause(Reason.RESTORED, reached)
@@ -157,8 +163,10 @@ class PolicyBackend:
                 self._groups = self._servers.hyperparameters()
             self._push.begin()
             return self._assignment(part, progress.step - progress.run_start)
+        if self._settings.is_main_now and self._trained_epoch == epoch:
+            self._state.offer()
         # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
-        is_at_end = self._settings.is_main_now or progress.run_start + reached == self._last_step
+        is_at_end = self._settings.is_main_now or progress.run_start + reached == last_step
         if steps := self._enrollment.epoch_steps:
             ahead = (progress.run_start + reached - is_at_end - progress.epoch_start) // steps
         else:  # The script must read each epoch to find its end.
@@ -191,9 +199,11 @@ class PolicyBackend:
         self._is_pushed = False
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
-        if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step, and is unchecked anyway.
+        if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step.
             self._library.paceline_policy_report(kind.encode(), text.encode())
-        elif effect in (Effect.NOTE, Effect.UNCHECKED):
+        elif effect is Effect.UNCHECKED:
+            self._report_unchecked(kind.encode(), text[:_MAX_FINDING].encode())
+        elif effect is Effect.NOTE:
             self._warn(text)
 
     def flush(self) -> Pause:
@@ -207,6 +217,7 @@ class PolicyBackend:
     def finish(self, is_sound: bool, has_failed: bool) -> None:
         try:
             if not self._is_over:
+                self._state.end(has_failed, self._enrollment.epoch_steps)
                 self._ask(lambda: self._library.paceline_policy_finish(has_failed))
         finally:
             self._library.paceline_policy_leave()
@@ -221,11 +232,12 @@ class PolicyBackend:
             "tensors": servers.describe(),
             "untrained": model.frozen_hash(),
             "epoch_positions": self._step_positions * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
-            "last_step": self._last_step,
+            "last_step": self._last_step or self._replica.schedule_end or 0,  # All workers meet there, even if the schedule counts epochs.
             "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,
                 "epoch": progress.epoch,
+                "epoch_step": progress.run_start - progress.epoch_start if self._enrollment.epoch_steps else 0,
                 "batch_size": self._enrollment.samples or None,
                 "batch_positions": self._step_positions,
                 "least_part": self._enrollment.least,
@@ -248,7 +260,7 @@ class PolicyBackend:
         self._library.paceline_policy_start(text, len(text))
         try:
             start = json.loads(text.value)
-            step, epoch = int(start["step"]), int(start["epoch"])
+            step, epoch, epoch_step = int(start["step"]), int(start["epoch"]), int(start.get("epoch_step", 0))
             if isinstance(order := self._replica.order, Order) and start.get("shuffling"):
                 order.share(epoch, state.load(state.unpack(io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"]))))))
         except Exception:  # Bytes from a peer can make the parsers raise anything.
@@ -260,10 +272,10 @@ class PolicyBackend:
             self._is_restored |= step != progress.run_start or (not progress.epoch_start and epoch != progress.epoch)
             progress.run_start, progress.epoch = step, progress.epoch if progress.epoch_start else epoch
             return
-        epoch_start = step + (progress.epoch - epoch) * self._enrollment.epoch_steps
+        epoch_start = step - epoch_step + (progress.epoch - epoch) * self._enrollment.epoch_steps
         if (step, epoch_start) != (progress.run_start, progress.epoch_start):
             # The script has resumed by its epoch alone, and its schedulers have counted the steps of the earlier epochs.
-            if progress.step == step:
+            if progress.step == step and progress.epoch != epoch:
                 progress.step = progress.updates = epoch_start
             progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
 
@@ -333,12 +345,23 @@ class PolicyBackend:
             if answer == _Answer.WAIT:
                 saving.show_wait()
                 continue
+            if answer == _Answer.STATE:
+                self._state.give()
+                continue
             if answer == _Answer.READ:
                 self._replica.model.read(self._replica.model.view(*self._shards()))
             elif answer == _Answer.WRITE:
                 self._write_model()
             self._library.paceline_policy_done()
         return answer
+
+    def _fetch_optimizer(self, vectors: torch.Tensor, scalars: torch.Tensor) -> bool:
+        self._library.paceline_policy_fetch_optimizer()
+        deadline, answer = time.monotonic() + _FETCH_TIMEOUT, _Answer.WAIT
+        while answer == _Answer.WAIT and time.monotonic() < deadline:
+            saving.show_wait()
+            answer = self._library.paceline_policy_optimizer(vectors.data_ptr(), vectors.numel(), scalars.data_ptr(), scalars.numel())
+        return answer == _Answer.RETURN
 
     def _shards(self) -> list[torch.Tensor]:
         """Returns views of the memory that the worker offers now. The first parameters have one shard."""

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import functools
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import torch
 from torch.optim import Optimizer
 
 from paceline._base import advice
-from paceline._base.process import logger
 from paceline._engines import bnb_adam
 from paceline._state.tensors import FlatModel
 from paceline.errors import InvalidArgument
@@ -61,7 +61,6 @@ class ServerOptimizer:
         for config in self.configs:
             if config.get("momentum") == 0:  # A scheduler may raise it from 0, and then the servers need a velocity.
                 config["momentum"] = float(self._optimizer.defaults["momentum"])
-        self._has_warned = False
 
     @property
     def substitution(self) -> str:
@@ -75,7 +74,7 @@ class ServerOptimizer:
         return [entry | {"group": self._groups.get(tensor, 0)} for entry, tensor in zip(self._model.describe(), self._model.tensors())]
 
     def hand_over(self) -> tuple[torch.Tensor, list[float]]:
-        """Takes the state out of the script's optimizer, and returns it as `core::OptimizerStart`. A fresh optimizer has none."""
+        """Returns the state of the script's optimizer as `core::OptimizerStart`. A fresh optimizer has none."""
         optimizer, model = self._optimizer, self._model
         keys = [_state_keys(group_config) for group_config in self.configs]
         has_state = any(optimizer.state.values())
@@ -89,11 +88,34 @@ class ServerOptimizer:
                     vector[model.offsets[index] : model.offsets[index + 1]].view_as(parameter).copy_(value)
         # For each tensor, Adam has its steps and the weight decay that it owes.
         scalars = [scalar for count in steps for scalar in (count, 0.0)] if has_state and self.configs[0]["name"] != "sgd" else []
-        optimizer.state.clear()
-        if any(keys):
-            optimizer.register_state_dict_pre_hook(self._warn_of_state)
-            optimizer.register_load_state_dict_post_hook(self._warn_of_state)
         return vectors, scalars
+
+    @property
+    def has_state(self) -> bool:
+        return any(map(_state_keys, self.configs))
+
+    def empty_state(self) -> tuple[torch.Tensor, torch.Tensor]:
+        """Returns room for the servers' state: float32 vectors [vectors, model size], and scalars [tensors, 2 for Adam or 0]."""
+        vectors = max(len(_state_keys(config)) for config in self.configs)
+        scalars = 0 if self.configs[0]["name"] == "sgd" else 2
+        empty = functools.partial(torch.empty, dtype=torch.float32, device="cpu")
+        return empty(vectors, self._model.size), empty(len(self._model.names), scalars)
+
+    def take_back(self, vectors: torch.Tensor, scalars: torch.Tensor) -> dict[int, Mapping[str, object]]:
+        """Undoes `hand_over`. Returns the entry "state" of the optimizer's `state_dict()`, with float32 tensors on the CPU."""
+        optimizer, model = self._optimizer, self._model
+        places = {parameter: index for index, parameter in enumerate(model.parameters, model.buffer_count)}
+        found: dict[int, Mapping[str, object]] = {}
+        for number, parameter in enumerate(parameter for group in optimizer.param_groups for parameter in group["params"]):
+            if (index := places.get(parameter)) is None:  # It is frozen.
+                continue
+            keys, span = _state_keys(self.configs[self._groups[parameter]]), slice(*model.offsets[index : index + 2])
+            state = {key: vector[span].view(parameter.shape).clone() for key, vector in zip(keys, vectors)}
+            if scalars.numel():
+                state["step"] = scalars[index, 0].clone()
+            if state and state.get("step", 1) > 0:
+                found[number] = bnb_adam.own_state(state) if bnb_adam.is_adam(optimizer) else state
+        return found
 
     def hyperparameters(self) -> list[dict[str, Any]]:
         """Returns each group's options and `lr`, as the script and its schedulers have set them by now.
@@ -146,15 +168,6 @@ class ServerOptimizer:
                 f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), and this script accumulates gradients",
                 f"{advice.accumulation()} and step after each epoch's last batch too, or {_WAY_OUT}",
             )
-
-    def _warn_of_state(self, _: Optimizer) -> None:
-        if not self._has_warned:
-            logger.warning(
-                "paceline: the servers hold the optimizer's state, so optimizer.state_dict() has no momentum, and load_state_dict() sets "
-                "none. `paceline run --resume latest` goes on with that state. To keep it in the script, %s",
-                _WAY_OUT,
-            )
-        self._has_warned = True
 
 
 def _state_keys(config: dict[str, Any]) -> list[str]:

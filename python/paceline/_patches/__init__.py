@@ -109,6 +109,7 @@ BATCH_NORM = Patch("torch", "torch", "batch_norm", "An audit needs other statist
 # ---- on the objects that train ----
 
 OPTIMIZER = Patch("torch", "the optimizer, scheduler and scaler", "step update", "A hook cannot leave out a step that must not count.")
+AVERAGE = Patch("torch", "a registered AveragedModel", "update_parameters", "Under --sync it needs the steps of other workers too.")
 LOADER = Patch(
     "torch",
     "the training loader and its sampler",

@@ -29,6 +29,7 @@ class Averages:
 
     def __init__(self, registered: Sequence[Any], parameters: Sequence[torch.Tensor]) -> None:
         self.registered = registered
+        self.missed_steps = 0  # Steps of other workers since the last reset. Only a run under a policy reads it.
         self._trained_shapes = {parameter.shape for parameter in parameters}
         self._largest = max(map(torch.numel, parameters), default=0)
         self._came_unmoved = False  # Whether the source of the last replica had never updated its averages.

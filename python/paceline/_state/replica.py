@@ -128,11 +128,17 @@ class Replica:
     framework: Framework | None = None
     has_decisions: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
     next_own_step: int = 0  # Under a policy, the step of this worker's next batch. Other workers make the steps before it.
+    schedule_end: int | None = None  # Step after the schedule's last one, if it follows the steps. Only a run under a policy ends there.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
     def scales_loss(self) -> bool:
         return any(map(_compat.has_scaled, self.scalers))
+
+    @property
+    def last_scheduled_step(self) -> int | None:
+        """The `schedule_end`, once the script has shown that its scheduler counts steps and not epochs."""
+        return self.schedule_end if self.schedules and self.schedules[0].follows_steps else None
 
     @property
     def unknown_optimizers(self) -> list[object]:
@@ -168,6 +174,7 @@ class Replica:
             progress.calls += progress.calls * (step - progress.step) // progress.step if progress.step else updates * len(self.optimizers)
             progress.step = step
             progress.updates += updates
+            self.averages.missed_steps += updates
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
@@ -202,8 +209,8 @@ class Replica:
             create,
         )
 
-    def restore(self, weights: state.File, packed: state.File, role: BaseRole = BaseRole.NONE) -> None:
-        """Loads what `weights` and `snapshot` have given on another worker.
+    def restore(self, weights: state.File | None, packed: state.File, role: BaseRole = BaseRole.NONE) -> None:
+        """Loads what `weights` and `snapshot` have given on another worker. Under a policy the servers send the weights.
 
         Raises
         ------
@@ -252,7 +259,7 @@ class Replica:
         return sample
 
     @torch.no_grad()
-    def _load(self, weights: state.File, stored: dict[str, Any], role: BaseRole) -> None:
+    def _load(self, weights: state.File | None, stored: dict[str, Any], role: BaseRole) -> None:
         large = ("optimizers", "gradients")  # These are read where they are needed.
         received = {name: tree if name in large else state.load(tree) for name, tree in stored.items()}
         if "optimizers" not in received:
@@ -260,7 +267,9 @@ class Replica:
             received["optimizers"] = [optimizer.state_dict() | {"param_groups": groups} for optimizer, groups in pairs]
             received["attributes"] = [{} for _ in self.optimizers]
         progress = Progress(**{name: type(own)(received["progress"][name]) for name, own in vars(Progress()).items()})
-        if not 0 <= progress.epoch_start <= progress.step < 2**62 or not 0 <= progress.epoch < 2**62:
+        # Under a policy each epoch has its full length. So a script that has left a loop early is in an epoch that begins later.
+        is_in_epoch = progress.epoch_start <= progress.step or weights is None
+        if not is_in_epoch or not all(0 <= count < 2**62 for count in (progress.epoch_start, progress.step, progress.epoch)):
             raise ValueError(f"its position is {progress}")
         if received["decisions"]:
             self._keep_newer(received["decisions"])
@@ -298,7 +307,10 @@ class Replica:
             yield from state.kept_values(values, schedule.state_dict(), type(schedule.scheduler).__name__)
         yield from state.kept_values(received["averages"]["states"], self.averages.states(), "the averaged weights")
 
-    def _load_weights(self, weights: state.File, role: BaseRole) -> None:
+    def _load_weights(self, weights: state.File | None, role: BaseRole) -> None:
+        if weights is None:
+            return
+
         def take(count: int) -> torch.Tensor:
             return state.read(weights, torch.empty(count, dtype=torch.float32, device="cpu"))
 

@@ -39,9 +39,10 @@ from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 from paceline._step.window import Kind, Start, Window
-from paceline.errors import NotFound
+from paceline.errors import InvalidArgument, NotFound
 
 _SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
+_MAX_IDLE_EPOCHS = 1000  # Epochs that a loop may have left when its schedule ends.
 
 
 class Pending(enum.Enum):
@@ -83,6 +84,7 @@ class Cursor:
         self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
         self.audited = AuditState()
         self._dry_runs_in_epoch = 0
+        self._dummies_past_schedule = 0
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
@@ -99,7 +101,15 @@ class Cursor:
     @property
     def is_done(self) -> bool:
         """Whether the run makes no more steps."""
-        return self.run_epoch == TRAINING_OVER or (self._is_attached and 0 < self._setup.last_step <= self.progress.step)
+        if self.run_epoch == TRAINING_OVER or self.is_past_schedule:
+            return True
+        return self._is_attached and 0 < self._setup.last_step <= self.progress.step
+
+    @property
+    def is_past_schedule(self) -> bool:
+        """Whether the run has ended the script's own loop at the end of its schedule."""
+        end = self._replica.last_scheduled_step if self._is_attached else None
+        return end is not None and end <= self.progress.step
 
     @property
     def is_at_sync_step(self) -> bool:
@@ -186,6 +196,8 @@ class Cursor:
         if isinstance(self._setup.order, Order):
             self._setup.order.measure(self.progress.epoch)
         end = self.progress.epoch_start + self._setup.epoch_steps if self._setup.order else ENDLESS
+        if (scheduled := self._replica.last_scheduled_step) is not None:
+            end = min(end, scheduled)
         return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))
 
     def _apply_rule(self, rule: PartRule) -> None:
@@ -317,6 +329,8 @@ class Cursor:
         return dataclasses.replace(window, kind=Kind.WHOLE_REPEAT, iterations=iterations, task=None)
 
     def dummy_window(self, iterations: int = 0) -> Window:
+        if self.is_past_schedule:
+            self._count_dummy_past_schedule()
         division, cutter = self._setup.division, self._setup.cutter
         batch = self._setup.dummy_batch(self.progress.epoch)
         takes_parts = iterations or self.rule.has_passed_audit
@@ -327,6 +341,15 @@ class Cursor:
         iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
         self.has_had_window = True
         return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)])
+
+    def _count_dummy_past_schedule(self) -> None:
+        """Each further loop gets one dummy, so a limit in epochs or in the loop's own count ends it. Other limits would never do so."""
+        self._dummies_past_schedule += 1
+        if self._dummies_past_schedule > self.progress.step + _MAX_IDLE_EPOCHS:
+            raise InvalidArgument(
+                f"the learning-rate schedule has ended at step {self.progress.updates}, and the script's loop waits for more steps",
+                "make the schedule as long as the training, or give paceline.prepare() depends_on_iteration_count=False",
+            )
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
@@ -353,6 +376,17 @@ class Cursor:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self._dry_runs_in_epoch = 0
+
+    def pass_counted_epochs(self, own_steps: int, epoch_steps: int) -> None:
+        """The script has chosen its first epoch by its own count, but its checkpoint has more steps. Call it before `attach`.
+
+        For example, an epoch has 5 steps, the count is 90 and the checkpoint has 146 steps. The loop begins with epoch 18, and passes
+        11 epochs without training, as a late worker does. So it ends after as many steps as alone.
+        """
+        progress = self.progress
+        epochs, index = divmod(progress.step, epoch_steps)
+        progress.epoch += epochs - own_steps // epoch_steps
+        progress.epoch_start, self.run_epoch = progress.step - index, progress.epoch
 
     def forget_run_epoch(self) -> None:
         """The run has named its epoch to a script in an earlier phase. The next request brings the answer for the new phase."""

@@ -13,12 +13,14 @@ from paceline._step.gradients import GradientAverager
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.audit import Auditor
+from paceline._step.watchers.average_updates import AverageUpdates
 from paceline._step.watchers.counters import CounterWatch, SkipWatch
 from paceline._step.watchers.findings import CopyWatch, UnknownParameterWatch
 from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
+from paceline._step.watchers.own_counter import OwnCounter
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
 
@@ -44,6 +46,11 @@ class OpenPhase:
             UnknownParameterWatch(setup, backend, replica.model),
             CopyWatch(setup, backend, replica),
         ]
+        self.own_counter = OwnCounter(setup, backend, cursor) if setup.has_lagging_counter else None
+        if self.own_counter:
+            self.watchers.append(self.own_counter)
+        if not backend.replicates:
+            self.watchers.append(AverageUpdates(setup, backend, replica.averages))
         if setup.has_own_loop and (board := saving.board()):
             self.watchers.append(MissedSaves(backend, board))
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())

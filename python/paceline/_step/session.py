@@ -37,10 +37,13 @@ from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, E
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
+from paceline._data.order import Order
 from paceline._patches import files
 from paceline._state.components import Components
 from paceline._state.edits import Edits
 from paceline._state.replica import Framework, Progress, Record, Replica
+from paceline._state.schedule_end import known_end
+from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry
 from paceline._step.cursor import Cursor
@@ -176,14 +179,16 @@ class Session:
         self.cursor = Cursor(Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls))
         self.recorder.start_at(step)
 
-    def count_from(self, steps: int) -> None:
+    def count_from(self, steps: int, own_steps: int | None = None) -> None:
         """The script's own loop goes on after `steps` optimizer steps. It chooses its epoch and its batches by itself.
 
+        `own_steps` is the count from which it does so, if that is lower. `Cursor.pass_counted_epochs` has an example.
         A script may look at a batch before it loads its checkpoint. A load after the first update changes no count.
         """
         progress = self.progress
         if not self.has_joined:
             self.start_at(steps, progress.epoch, progress.step - progress.epoch_start)
+            self.configure(own_steps=steps if own_steps is None else own_steps)
         elif not progress.updates:
             progress.updates = steps
 
@@ -215,8 +220,8 @@ class Session:
         if last := self.step:
             findings.check_skipped_push(self.setup, self.backend, last)
         self.end_window()
-        if step := self._paused:
-            self._paused = None
+        step, self._paused = self._paused, None
+        if step and not self.cursor.is_past_schedule:
             return self._open(step)
         try:
             self._follow_new_parameters()
@@ -236,6 +241,9 @@ class Session:
         clock.begin_training(self.settings.agent)
         if not self.setup.has_all_components:
             self.components.complete()
+        setup = self.setup
+        if setup.has_lagging_counter and isinstance(setup.order, Order) and 0 < setup.own_steps < self.progress.step:
+            self.cursor.pass_counted_epochs(setup.own_steps, setup.epoch_steps)
         self.configure(search=json.dumps(self.search, default=str))
         self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
         self._update_guard.guard_optimizers()
@@ -266,7 +274,15 @@ class Session:
             components.averages,
             list(components.wrappers.values()),
             Edits(components.optimizers, schedules, setup.editable_settings),
+            schedule_end=self._schedule_end(schedules),
         )
+
+    def _schedule_end(self, schedules: Sequence[Schedule]) -> int | None:
+        """A loop that stops by its own count would train past its schedule, where a cosine rises again. Other loops end as alone."""
+        end = known_end(schedules[0].scheduler) if self.setup.has_lagging_counter and len(schedules) == 1 else None
+        if end is None or end < schedules[0].steps:  # The script has resumed beyond the end on purpose.
+            return None
+        return self.progress.step + end - schedules[0].steps
 
     def _follow_new_parameters(self) -> None:
         """Begins a new phase if further parameters train, for example after the script has unfrozen a layer.
@@ -399,10 +415,13 @@ class Session:
         """Returns a dummy window to run before the step, if a scheduler may lag behind the run.
 
         On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows whether the script calls
-        its scheduler in each step. The scheduler can then catch up before the first real update.
+        its scheduler in each step. The scheduler can then catch up before the first real update. Or the schedule turns out to be over.
         """
         setup, schedules = self.setup, self.replica.schedules
-        if not (self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)):
+        end = self.replica.schedule_end
+        may_be_over = end is not None and end <= step.window.step and schedules[0].is_unobserved
+        may_lag = self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)
+        if not (may_lag or may_be_over):
             return None
         if not setup.order:
             text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
@@ -426,6 +445,9 @@ class Session:
         if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
             report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
         if or_dummy and not self.cursor.has_had_window:
+            return self.dummy_window()
+        # Another worker has made the schedule's last step. The loop's body runs once more, so that it can save at that step.
+        if self.cursor.is_past_schedule and last and last.window.counts and last.window.step + 1 < self.progress.step:
             return self.dummy_window()
         self.cursor.end_loop()
         for watcher in self._watchers:

@@ -47,6 +47,7 @@ class Setup:
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
+    own_steps: int = 0  # First value of the loop's own count of steps. A checkpoint of the script raises it.
     loader: DataLoader[Any] | None = None
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
@@ -73,6 +74,11 @@ class Setup:
     def has_one_exchange(self) -> bool:
         """Whether a window's gradient travels only once, however many batches it has."""
         return bool(self.settings.policy)
+
+    @property
+    def has_lagging_counter(self) -> bool:
+        """Whether the script may count its steps by itself, although its loop runs only some of them."""
+        return bool(self.settings.policy) and self.has_own_loop and self.depends_on_iteration_count
 
     @property
     def must_slice(self) -> bool:
@@ -166,7 +172,9 @@ class Setup:
         if run is None:
             return ""
         run.require_same_steps(self.own_batching)
-        if not self.has_own_loop or self.uses_run_epochs or self.phase.training or self.settings.policy:
+        if not self.has_own_loop or self.uses_run_epochs or self.phase.training:
+            return ""
+        if self.settings.policy and not (self.settings.is_resumed and self.settings.is_main_now):  # Only the main loop ends the run.
             return ""
         return origin.compare(self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint, self.settings.is_resumed)
 

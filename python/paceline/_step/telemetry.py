@@ -23,6 +23,7 @@ from paceline._base.environment import library
 from paceline._data.division import Iteration
 from paceline._state.components import Components
 from paceline._state.replica import Progress
+from paceline._state.schedule_end import stated_end
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -274,13 +275,11 @@ class Recorder:
         return progress.updates + max(0, -(-left // period)), steps // period
 
     def _scheduled_steps(self) -> int:
-        """OneCycleLR and the schedules of Transformers know their end. The T_max of a cosine may be one of several cycles."""
         updates = self._session.progress.updates
         for scheduler in () if self._session.setup.run_batching else self._session.components.schedulers:
-            function = next(iter(getattr(scheduler, "lr_lambdas", ())), None)
-            total = getattr(scheduler, "total_steps", None) or getattr(function, "keywords", {}).get("num_training_steps")
             follows_steps = updates > 2 and getattr(scheduler, "last_epoch", 0) in (updates - 1, updates)
-            if follows_steps and isinstance(total, int) and updates <= total:
+            total = stated_end(scheduler)
+            if follows_steps and total and updates <= total:
                 return total
         return 0
 

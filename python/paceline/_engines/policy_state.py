@@ -1,0 +1,107 @@
+"""Completes the checkpoints of a run under a policy, where the servers have the optimizer's state and the script has the rest.
+
+- The run's checkpoint gets the main script's replica, without the weights and the optimizer's state. Each new worker loads it.
+- A checkpoint of the script gets the servers' state, because `optimizer.state_dict()` fetches it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import time
+from collections.abc import Callable, Iterator
+
+import torch
+from torch.optim import Optimizer
+
+from paceline._base import advice
+from paceline._base.environment import Settings
+from paceline._base.process import logger
+from paceline._engines.server_optimizer import ServerOptimizer
+from paceline._engines.state_buffer import StateBuffer
+from paceline._state.replica import Replica
+
+_MIN_OFFER_INTERVAL = 10.0  # Seconds between two states that the run has not asked for.
+_OFFER_INTERVAL_OVER_COST = 100
+
+
+class PolicyState:
+    """Moves state between a script and its run. `fetch` fills the tensors of `ServerOptimizer.empty_state`, or returns False."""
+
+    def __init__(
+        self,
+        library: ctypes.CDLL,
+        settings: Settings,
+        replica: Replica,
+        servers: ServerOptimizer,
+        fetch: Callable[[torch.Tensor, torch.Tensor], bool],
+    ) -> None:
+        self._library, self._replica, self._servers, self._fetch = library, replica, servers, fetch
+        self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
+        self._is_sound = False  # Whether the replica may replace the state that the run has.
+        self._hooks = contextlib.ExitStack()
+        self._next_offer = 0.0  # By `time.monotonic`.
+
+    def begin(self) -> bool:
+        """The worker has its first batch, so the servers have the optimizer's state. Returns True if it has loaded the run's state."""
+        self._replica.optimizers[0].state.clear()
+        handle = self._library.paceline_policy_first_state()
+        if handle:
+            self._replica.restore(None, StateBuffer(handle))
+        self._is_sound = True
+        self._add_hooks()
+        return bool(handle)
+
+    def give(self) -> None:
+        """Answers the run's request. Inside `optimizer.step()`, the replica is still that of before the step."""
+        began, progress, packed = time.monotonic(), self._replica.progress, None
+        if self._is_sound:
+            with self._without_hooks():
+                packed = self._replica.snapshot(progress.step - progress.run_start, self._create_buffer, is_brief=True)
+        self._library.paceline_policy_give_state(packed)
+        self._next_offer = began + max(_MIN_OFFER_INTERVAL, _OFFER_INTERVAL_OVER_COST * (time.monotonic() - began))
+
+    def offer(self) -> None:
+        """The main script leaves its loop. It cannot answer while it validates, so a stop in that time gets this state."""
+        if time.monotonic() >= self._next_offer:
+            self.give()
+
+    def end(self, has_failed: bool, epoch_steps: int) -> None:
+        """The script has ended. A resume with more epochs must not run the end of the last epoch again."""
+        progress = self._replica.progress
+        self._is_sound &= not has_failed
+        if epoch_steps and progress.step == progress.epoch_start + epoch_steps:
+            progress.epoch, progress.epoch_start = progress.epoch + 1, progress.step
+
+    def _add_hooks(self) -> None:
+        if self._servers.has_state:
+            (optimizer,) = self._replica.optimizers
+            self._hooks.enter_context(optimizer.register_state_dict_post_hook(self._add_servers_state, prepend=True))
+            self._hooks.enter_context(optimizer.register_load_state_dict_post_hook(_warn_of_late_load))
+
+    @contextlib.contextmanager
+    def _without_hooks(self) -> Iterator[None]:
+        self._hooks.close()
+        try:
+            yield
+        finally:
+            self._add_hooks()
+
+    def _add_servers_state(self, _: Optimizer, state_dict: dict[str, object]) -> None:
+        vectors, scalars = self._servers.empty_state()
+        if self._fetch(vectors, scalars):
+            state_dict["state"] = self._servers.take_back(vectors, scalars)
+        else:
+            logger.warning(
+                "paceline: the servers have not sent the optimizer's state, so this optimizer.state_dict() has no momentum. "
+                "`paceline run --resume latest` goes on with the state of the run's checkpoint"
+            )
+
+
+def _warn_of_late_load(_: Optimizer) -> None:
+    logger.warning(
+        "paceline: under %s the servers take the optimizer's state at the first batch, so this load_state_dict() sets no momentum. "
+        "Load the checkpoint before the script reads from its loader",
+        advice.SERVER_OPTION,
+    )
