@@ -85,12 +85,16 @@ class Script:
                     errors = errors.repeat_interleave(1 + (batch[:, 0] > 0))
                     paceline.weight(len(errors))
                 (getattr(errors, reduction)() / self.window).backward()
+                for parameter in model.parameters() if has("copies") else ():
+                    parameter.grad = parameter.grad.clone()
                 ends = count % self.window == 0 if has("across_epochs") else (index + 1) % self.window == 0 or index + 1 == length
                 if has("ignores_answer"):
                     paceline.should_step()
                 if ends if has("counts") else paceline.should_step():
                     if has("sets_late"):
                         group["weight_decay"] = 0.01 * paceline.steps()
+                    for parameter in model.parameters() if has("replaces") else ():
+                        parameter.grad = parameter.grad.clamp(-0.1, 0.1)
                     optimizer.step()
                     optimizer.zero_grad()
                     scheduler.step()
@@ -116,7 +120,7 @@ def assert_as_alone(results, script):
     torch.testing.assert_close(results, [script(None)] * len(results), rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.parametrize("habits", ["sets_late", "sum", "tokens", "stream", "registered average by_steps"])
+@pytest.mark.parametrize("habits", ["sets_late", "replaces", "sum", "tokens", "stream", "registered average by_steps"])
 def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
     script = Script(habits, batch_size=2, window=4)
     parts = [2, 4, 2] if habits == "tokens" else [1, 4, 3]
@@ -135,6 +139,11 @@ def test_a_loop_that_asks_trains_with_little_memory(monkeypatch, habit):
     assert_as_alone(run.train(script, 2), script)
     assert_as_alone([script(None)], dataclasses.replace(script, habits="counts average"))
     assert not kinds(run, Effect.DIFFERENCE)
+
+
+def test_a_loop_may_replace_its_gradients_after_each_micro_batch():
+    script = Script("copies", batch_size=1, window=4)
+    assert_as_alone(FakeRun(lambda step: [3, 1]).train(script, 2), script)
 
 
 @pytest.mark.parametrize("habits", ["counts ignores_answer", "clears"])

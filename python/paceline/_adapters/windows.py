@@ -24,6 +24,25 @@ from paceline._step.step import Step
 from paceline.errors import InvalidArgument
 
 
+class _KeptGradient:
+    """Notices whether the script clears the gradient that an earlier iteration has left. It may put another tensor into `.grad`."""
+
+    def __init__(self, parameter: torch.Tensor) -> None:
+        self._parameter = parameter
+        self._was_missing = False  # Whether a backward pass has found no gradient to add to.
+        self._hook = parameter.register_hook(self._before_gradient)
+
+    @property
+    def is_cleared(self) -> bool:
+        return self._was_missing or self._parameter.grad is None
+
+    def close(self) -> None:
+        self._hook.remove()
+
+    def _before_gradient(self, _: torch.Tensor) -> None:
+        self._was_missing = self.is_cleared
+
+
 class MicroBatchLoop(LoaderLoop):
     """Gives a worker only its own micro-batches of each window.
 
@@ -32,7 +51,8 @@ class MicroBatchLoop(LoaderLoop):
 
     def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
         super().__init__(session, loader, accumulation, keeps_iterations=False)
-        self._kept_gradient: tuple[torch.Tensor, torch.Tensor] | None = None  # A parameter, and its gradient from an earlier iteration.
+        self._kept_gradient: _KeptGradient | None = None
+        session.cleanup.callback(self._watch_gradient, None)
         self._report = functools.cache(lambda *finding: session.backend.report(*finding))
         session.watch_updates(self._on_update)
 
@@ -61,7 +81,7 @@ class MicroBatchLoop(LoaderLoop):
         if self._must_follow(step):  # The workers have different numbers of iterations.
             step.defer_exchange(0 if step.ends_window else sys.maxsize)
             if one is step.window.iterations[0]:  # The script may clear its gradients by its own count.
-                self._kept_gradient = None
+                self._watch_gradient(None)
                 for parameter in self._session.replica.model.parameters:
                     parameter.grad = None
         return step
@@ -71,12 +91,13 @@ class MicroBatchLoop(LoaderLoop):
         super()._end_iteration(step)
         if not self._must_follow(step):
             return
-        gradients = ((parameter, parameter.grad) for parameter in self._session.replica.model.parameters if parameter.grad is not None)
+        parameters = self._session.replica.model.parameters
         if not step.ends_window:
             self._check_gradients_are_kept()
-            self._kept_gradient = next((pair for pair in gradients if not (pair[1].is_sparse or pair[1].requires_grad)), None)
+            self._watch_gradient(next((one for one in parameters if one.grad is not None and one.requires_grad), None))
         elif step.may_commit and not step.has_stepped:
-            if 0 < sum(float(gradient.norm()) for _, gradient in gradients) < float("inf"):  # A script may drop a bad gradient.
+            norms = (float(parameter.grad.norm()) for parameter in parameters if parameter.grad is not None)
+            if 0 < sum(norms) < float("inf"):  # A script may drop a bad gradient.
                 raise _misuse("goes on accumulating after the end of a window")
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
@@ -86,8 +107,13 @@ class MicroBatchLoop(LoaderLoop):
             self._check_gradients_are_kept()
         return True
 
+    def _watch_gradient(self, parameter: torch.Tensor | None) -> None:
+        if self._kept_gradient:
+            self._kept_gradient.close()
+        self._kept_gradient = None if parameter is None else _KeptGradient(parameter)
+
     def _check_gradients_are_kept(self) -> None:
-        if self._kept_gradient and self._kept_gradient[0].grad is not self._kept_gradient[1]:
+        if self._kept_gradient and self._kept_gradient.is_cleared:
             raise _misuse("clears its gradients inside a window")
 
 

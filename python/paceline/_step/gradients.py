@@ -142,7 +142,7 @@ class GradientAverager:
         self.ballot = self.tallied = SchedulerBallot()
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
-        self._pending_writes = math.inf  # Writes to the gradients at the end of a backward pass without an exchange.
+        self._pending: dict[int, tuple[int, int]] = {}  # `_fingerprints` at the end of a backward pass without an exchange.
         self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
             self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
@@ -174,8 +174,10 @@ class GradientAverager:
 
     @property
     def has_changed_pending(self) -> bool:
-        """Whether the script has changed gradients in place before their exchange."""
-        return self.is_pending and not self.accumulator and _compat.count_writes(self._gradients()) > self._pending_writes
+        """Whether the script has changed or replaced gradients before their exchange."""
+        if not self.is_pending or self.accumulator:
+            return False
+        return any(self._pending.get(index, now) != now for index, now in self._fingerprints().items())
 
     # ---- one backward pass, in the order of the calls ----
 
@@ -199,7 +201,7 @@ class GradientAverager:
         self.ballot = self.tallied = SchedulerBallot()
         self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
-        self.is_pending, self.is_void, self._pending_writes = False, is_void, math.inf
+        self.is_pending, self.is_void, self._pending = False, is_void, {}
 
     @clock.overhead
     def announce_loss(self, loss: torch.Tensor | None) -> None:
@@ -262,7 +264,8 @@ class GradientAverager:
             self.on_backward(not self.deferred)
         if self.deferred:
             self.deferred -= 1
-            self.is_pending, self._pending_writes = self._route is not None, _compat.count_writes(self._gradients())
+            self.is_pending = self._route is not None
+            self._pending = self._fingerprints() if self.is_pending else {}
         else:
             self.average()
             if not self._route:  # Clipping would hide how large the gradient was.
@@ -461,6 +464,11 @@ class GradientAverager:
 
     def _gradients(self) -> list[torch.Tensor]:
         return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
+
+    def _fingerprints(self) -> dict[int, tuple[int, int]]:
+        """Returns the identity of each gradient and its number of writes, by the index of its parameter."""
+        gradients = enumerate(self._model.gradients())
+        return {index: (id(gradient), _compat.count_writes([gradient])) for index, gradient in gradients if gradient is not None}
 
     def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
         is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
