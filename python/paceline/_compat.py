@@ -202,12 +202,6 @@ def result_types(node: Any) -> list[torch.dtype]:
     return [result.dtype for result in getattr(node, "_input_metadata", ())]
 
 
-def divides_by(node: Any, divisor: torch.Tensor) -> bool:
-    """Says whether this node of an autograd graph is a division by that number."""
-    other = node._saved_other if node.name() == "DivBackward0" else None
-    return other is not None and other.data_ptr() == divisor.data_ptr()
-
-
 def is_in_compiled_function() -> bool:
     """Says whether the caller would be compiled outside `without_compiling`. PyTorch then shows that only on the stack."""
     return any(frame.f_globals.get("__name__") == "torch._dynamo.eval_frame" for frame, _ in traceback.walk_stack(sys._getframe()))

@@ -127,6 +127,30 @@ def test_a_trainer_gives_the_weights_and_the_log_of_one_machine(tmp_path, takes_
             assert distance(resumed.model.state_dict(), alone.model.state_dict()) < 1e-5
 
 
+@pytest.mark.parametrize(
+    "scale",
+    [
+        lambda mean, own, count: mean * own / count,
+        lambda mean, own, count: mean * (own / count),
+        torch.compile(lambda mean, own, count: mean * own / count, backend="aot_eager"),
+        lambda mean, own, count: mean if count.to(mean.device) > 0 else None,
+    ],
+    ids=["divides_last", "divides_first", "compiled", "ignores_count"],
+)
+def test_a_loss_may_use_the_count_of_tokens_in_any_way(tmp_path, scale):
+    def make(folder):
+        def compute_loss(model, batch, num_items_in_batch):
+            return scale(model(**batch).loss, batch["labels"].ge(0).sum(), num_items_in_batch)
+
+        trainer = make_trainer(tmp_path / folder, samples=24, num_train_epochs=1, eval_strategy="no", save_strategy="no")
+        trainer.__class__ = type("Scaled", (transformers.Trainer,), {"compute_loss": staticmethod(compute_loss)})
+        return trainer
+
+    (alone := make("alone")).train()
+    for trainer in fake_run(lambda _: [8, 4]).train(lambda session: train(make(str(session.settings.rank)), session), 2):
+        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
+
+
 def test_a_worker_that_gets_a_logged_step_with_its_replica_does_not_log_it_again(tmp_path):
     def script(session):
         return train(make_trainer(tmp_path / str(session.settings.rank), num_train_epochs=1, eval_strategy="no"), session)

@@ -36,6 +36,7 @@ from paceline._state.replica import Progress
 from paceline._step import telemetry
 from paceline._step.session import Session
 from paceline._step.watchers.audit import keeping_counters
+from paceline._step.watchers.losses import traced
 from paceline.errors import InvalidArgument
 
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
@@ -136,7 +137,8 @@ class _Loss:
             is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
             session.weigh(items.sum() if is_token_mean and items is not None else sum(work.shares))
         trainer.current_gradient_accumulation_steps = work.accumulation
-        self._count, self._shares = None if items is None else items.clamp(min=1) * (self._factor or 1.0), sum(work.shares)
+        self._count = None if items is None else traced(items.clamp(min=1) * float(self._factor or 1))
+        self._shares = sum(work.shares)
         has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))
         count = functools.partial(_count_tokens, trainer.model, dict(work.batches[number])) if items is None and has_usual_loss else None
         session.losses.count_labels(by_adapter=items is not None or has_usual_loss, count=count)

@@ -84,9 +84,9 @@ class LossWeigher(Watcher):
         self._are_labels_counted, self._can_advise = by_adapter, False
 
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
-        """Says whether the loss takes its own mean, and does not divide by a framework's count of labels."""
+        """Says whether the loss takes its own mean, and does not depend on a framework's count of labels. `count` comes from `traced`."""
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
-        return any(_CROSS_ENTROPY in node.metadata for node in nodes) and not any(_compat.divides_by(node, count) for node in nodes)
+        return any(_CROSS_ENTROPY in node.metadata for node in nodes) and count.grad_fn not in nodes
 
     @clock.overhead
     def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
@@ -219,6 +219,14 @@ class LossWeigher(Watcher):
         if self._can_advise and not self._setup.settings.policy:
             text = "if the whole loss is divided by a count n, as of tokens or boxes, call paceline.weight(n) before backward()"
             self._report(Effect.NOTE, "weight", f"{text}. The run can then slice the batches, and the result stays exact")
+
+
+def traced(count: torch.Tensor) -> torch.Tensor:
+    """Returns a copy with a node in the autograd graph. Otherwise the graph of `mean * (own / count)` would not show the count.
+
+    The node saves no tensor, so several backward passes may cross it.
+    """
+    return count.detach().requires_grad_().clone()
 
 
 def _reached(roots: Iterable[Any]) -> set[Any]:
