@@ -13,6 +13,7 @@ from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Audit, AuditTask, Pause, Reason
 from paceline._base.environment import Settings
+from paceline._state import batch_norm
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
 from rounding_device import RoundingDevice
@@ -58,7 +59,7 @@ def audit(job, cards, count):
                 job.loss_of(*batch).backward()
                 optimizer.step()
 
-    command = [BIN / "audit_judge", str(job.batch), str(FlatModel([job.model]).least_part())]
+    command = [BIN / "audit_judge", str(job.batch), str(batch_norm.first_min_samples(FlatModel([job.model]), is_audited=True))]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as judge:
         run.train(script, 1)
     return results

@@ -283,6 +283,8 @@ class FakeBackend:
     def report(self, effect, kind, text, number=0):
         if effect is Effect.EACH_BATCH:
             self.run.rule = self.run.rule._replace(exchanges_each_batch=True)
+        elif effect is Effect.MIN_PART:
+            self.run.rule = self.run.rule._replace(min_part=max(number, self.run.rule.min_part))
         elif effect is not Effect.SLICED:
             self.run.findings.setdefault((effect, kind), text)
 

@@ -198,6 +198,20 @@ def noisy():
     return nn.Sequential(nn.BatchNorm1d(16), nn.Dropout())
 
 
+@pytest.mark.parametrize("side, min_part", [(1, 8), (4, 4), (8, 2)])
+def test_batch_norm_needs_fewer_samples_of_larger_images(side, min_part):
+    def images():
+        norms = [nn.BatchNorm2d(16) for _ in range(4)]
+        return nn.Sequential(nn.Unflatten(1, (16, 1, 1)), nn.Upsample(side), *norms, nn.AdaptiveAvgPool2d(1), nn.Flatten())
+
+    def script(session):
+        train(session, layer=images)
+        return session.setup.division.least
+
+    run = FakeRun(lambda _: [8, 8], audit=True)
+    assert max(*run.train(script, 2), run.rule.min_part) == min_part
+
+
 def attention():
     return nn.Sequential(nn.Unflatten(1, (2, 8)), nn.TransformerEncoderLayer(8, 2, 8, batch_first=True), nn.Flatten())
 
@@ -362,6 +376,12 @@ def test_a_projection_is_linear_and_keeps_the_norm():
     assert project(many).norm() / 8**0.5 == pytest.approx(many.norm(), rel=0.2)
 
 
-def test_clipping_inside_a_window_is_unchecked():
-    run, _ = audit(accumulation=2, backward=lambda loss, model: (loss.backward(), nn.utils.clip_grad_norm_(model.parameters(), 0.1)))
+def clamp_into_new_tensors(parameters, limit):
+    for parameter in parameters:
+        parameter.grad = parameter.grad.clamp(-limit, limit)
+
+
+@pytest.mark.parametrize("clip", [nn.utils.clip_grad_norm_, clamp_into_new_tensors])
+def test_clipping_inside_a_window_is_unchecked(clip):
+    run, _ = audit(accumulation=2, backward=lambda loss, model: (loss.backward(), clip(model.parameters(), 0.1)))
     assert (Effect.UNCHECKED, "early_clipping") in run.findings

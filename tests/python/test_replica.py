@@ -42,8 +42,6 @@ def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     merged = flat.vector.add_(0.001).clone()
     policy._store(merged.split(31), model)
     assert values().equal(merged.to(dtype).float())
-    assert model.least_part() == 2
-    assert FlatModel([nn.Sequential(*(nn.BatchNorm2d(1) for _ in range(4)))]).least_part() == 8
 
 
 def test_a_frozen_parameter_is_hashed_and_noticed_when_it_trains():

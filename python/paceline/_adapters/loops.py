@@ -178,7 +178,7 @@ class LoaderLoop:
     def _advise(self) -> None:
         session, setup, division = self._session, self._session.setup, self._session.setup.division
         accumulation = division.accumulation * session.progress.period
-        least = max(division.least, session.cursor.rule.multiple)
+        least = max(division.least, session.cursor.rule.multiple, session.cursor.rule.min_part)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
         if accumulation > 1 and is_slow and advice.caller == "script" and not setup.settings.policy:

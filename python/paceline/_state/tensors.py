@@ -471,12 +471,3 @@ class FlatModel:
             for name, parameter in model.named_parameters(remove_duplicate=False):
                 if parameter.is_meta and (values := _compat.offloaded_weight(model, name)) is not None:
                     yield [prefix + _compat.plain_name(name)], values.to(parameter.dtype)
-
-    def least_part(self) -> int:
-        """Returns how many samples a part needs for the model's batch norm.
-
-        A convolution's norm also averages over pixels. But a deep network may have only one pixel left, as BatchNorm1d has.
-        """
-        norms = self.layers(_compat.BatchNorm)
-        has_few_pixels = len(norms) > 3 or any(isinstance(norm, torch.nn.BatchNorm1d) for norm in norms)
-        return 8 if has_few_pixels else 2 if norms else 1

@@ -207,9 +207,12 @@ class Cursor:
         """
         if rule != self.rule:
             self.rule, division = rule, self._setup.division
-            least = -(-division.least // rule.multiple) * rule.multiple
-            division = dataclasses.replace(division, least=min(least, max(1, division.batch_size)))
+            division = dataclasses.replace(division, least=self._rounded_up(division.least))
             self._setup = dataclasses.replace(self._setup, division=division)
+
+    def _rounded_up(self, samples: int) -> int:
+        multiple = self.rule.multiple
+        return min(-(-samples // multiple) * multiple, max(1, self._setup.division.batch_size))
 
     def _apply_pause(self, pause: Pause) -> None:
         self._replica.skip_to(self.progress.run_start + pause.step)
@@ -292,7 +295,10 @@ class Cursor:
         return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
 
     def _division(self) -> Division:
-        return dataclasses.replace(self._setup.division, pads_window=True) if self.pads_windows else self._setup.division
+        """Returns the division of real steps. An audit's readings take no batch statistics, so `min_part` does not limit them."""
+        division = self._setup.division
+        least = max(division.least, self._rounded_up(self.rule.min_part))
+        return dataclasses.replace(division, least=least, pads_window=self.pads_windows)
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         division, cutter = self._setup.division, self._setup.cutter

@@ -20,6 +20,7 @@ from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
+from paceline._state import batch_norm
 from paceline._state.edits import SettingFacts
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel
@@ -154,7 +155,9 @@ class Setup:
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
         """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
         whole = max(1, self.division.batch_size)
-        division = dataclasses.replace(self.division, least=whole if self.shares_whole_batches else min(model.least_part(), whole))
+        is_audited = bool(self.order and optimizers) and not self.settings.policy
+        least = whole if self.shares_whole_batches else min(batch_norm.first_min_samples(model, is_audited), whole)
+        division = dataclasses.replace(self.division, least=least)
         is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
         can_cut = (
             is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.shares_whole_batches

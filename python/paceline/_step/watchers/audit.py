@@ -258,7 +258,7 @@ class Auditor(Watcher):
         def batch_norm(usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
             _, _, is_training, _, epsilon, _ = args
             if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
-                self._noise.note_batch_norm()
+                self._noise.note_batch_norm(inputs, one)
                 # Each sample's own statistics keep the scale of the activations.
                 return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(inputs)
             return usual(inputs, weight, bias, *args)

@@ -14,6 +14,7 @@ from paceline._data.division import Iteration
 from paceline._data.generators import global_states
 from paceline._data.order import Order
 from paceline._data.stream import Stream
+from paceline._state import batch_norm
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -75,8 +76,15 @@ class NoiseWatch(Watcher):
         self._may_be_last = True
         self._check_scales()
 
-    def note_batch_norm(self) -> None:
+    def note_batch_norm(self, inputs: torch.Tensor, one: Iteration) -> None:
+        """An audit has seen a layer take statistics from `inputs`, of shape [rows, channels, ...]."""
         self._has_own_norm = self._has_own_norm or not self._has_norm()
+        division = self._setup.division
+        if one.weight and division.batch_size and inputs.numel():
+            values_per_sample = inputs.numel() / inputs.shape[1] / division.samples_of(one)
+            samples = min(batch_norm.min_samples(values_per_sample), division.batch_size)
+            if samples > division.least:
+                self._report(Effect.MIN_PART, "batch_norm", "", samples)
 
     def _has_norm(self) -> bool:
         return self._has_own_norm or any(norm.training or not norm.track_running_stats for norm in self._norms)
