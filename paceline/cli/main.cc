@@ -201,7 +201,13 @@ std::vector<Option> run_options(launch::RunArgs& args) {
                      "Sends a model or data set from the Hugging Face cache; repeatable",
                      &args.ssh.hf_cache});
   add_group(options, "How the script starts",
-            {shared.is_module, shared.no_python, shared.no_attach});
+            {shared.is_module,
+             shared.no_python,
+             shared.no_attach,
+             {"--main-first", "Starts the other workers when the main one has reached its loop",
+              &args.main_first},
+             {"--torchrun-env", "Sets RANK=0, WORLD_SIZE=1 and torchrun's other variables",
+              &args.torchrun_env}});
   add_group(
       options, "Lockstep, the engine without --sync and --code",
       {{"--exact", "Turns off approximations, such as dividing a loss that couples samples",

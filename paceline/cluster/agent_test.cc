@@ -58,6 +58,68 @@ TEST(AgentTest, ARunWaitsForItsScriptAndFailsWithIt) {
   EXPECT_EQ(exit_of(rig, 0), ExitCode::Failed);
 }
 
+Rig with_main_first(std::uint32_t hosts) {
+  Rig rig({.is_script = true, .main_first = true, .engine = Engine::Lockstep}, hosts);
+  rig.stats = {};
+  rig.trains = true;
+  rig.run(2s);
+  return rig;
+}
+
+void reach_loop(Rig& rig, std::uint32_t rank) {
+  rig.say(rank / 2, worker(rank), ReachedLoop{});
+  rig.stats.model.parameter_count = 100;
+  rig.run(2s);
+}
+
+std::vector<std::uint32_t> running_ranks(Rig& rig) {
+  std::vector<std::uint32_t> ranks;
+  for (std::uint32_t rank = 0; rank < 2 * rig.hosts.size(); ++rank) {
+    if (rig.find(rank / 2, worker(rank)) != nullptr) ranks.push_back(rank);
+  }
+  return ranks;
+}
+
+TEST(AgentTest, WithMainFirstTheMainScriptStartsAloneAndThenOneScriptOfEachOtherHost) {
+  Rig rig = with_main_first(2);
+  EXPECT_THAT(running_ranks(rig), ElementsAre(0));
+  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("waiting for the main worker"));
+  rig.end(0, worker(0), 0, kSigKill);
+  rig.run(10s);
+  EXPECT_THAT(running_ranks(rig), ElementsAre(0)) << "the main script starts again, still alone";
+  reach_loop(rig, 0);
+  EXPECT_THAT(running_ranks(rig), ElementsAre(0, 1, 2));
+  reach_loop(rig, 2);
+  EXPECT_THAT(running_ranks(rig), ElementsAre(0, 1, 2, 3));
+}
+
+TEST(AgentTest, WithMainFirstAHostsFirstScriptThatFailsOrHangsDoesNotHoldUpTheNext) {
+  Rig rig = with_main_first(3);
+  reach_loop(rig, 0);
+  rig.end(1, worker(2), 1);
+  EXPECT_THAT(running_ranks(rig), ElementsAre(0, 1, 3, 4));
+  rig.run(Options{}.start_timeout);
+  EXPECT_THAT(running_ranks(rig), ElementsAre(0, 1, 3, 4, 5));
+}
+
+TEST(AgentTest, OnlyAnUnexplainedFailureBeforeTheLoopNamesMainFirst) {
+  for (const Event& event : std::vector<Event>{Listening{}, ReachedLoop{}, ScriptRefused{}}) {
+    Rig rig(kScript);
+    rig.say(0, worker(1), event);
+    rig.end(0, worker(1), 1);
+    const bool is_named = rig.hosts[0].screen.find("--main-first") != std::string::npos;
+    EXPECT_EQ(is_named, std::holds_alternative<Listening>(event));
+  }
+}
+
+TEST(AgentTest, AScriptThatNeverTrainsFailsUnlessItIsResumed) {
+  for (const bool is_resumed : {false, true}) {
+    Rig rig({.is_script = true, .is_resumed = is_resumed, .engine = Engine::Lockstep});
+    rig.end(0, worker(0), 0);
+    EXPECT_EQ(rig.map(0).stopping.value().exit_code, is_resumed ? ExitCode::Ok : ExitCode::Failed);
+  }
+}
+
 void fail_device(Rig& rig, std::uint32_t rank, const DeviceFailed& failure) {
   rig.say(rank / 2, worker(rank), failure);
   rig.end(rank / 2, worker(rank), 1);

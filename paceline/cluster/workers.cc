@@ -20,6 +20,19 @@ RunEnd end_of_healthy_script(const Child& child) {
                             : end_without_main_script();
 }
 
+// The coordinator learns the model's size from the first script that reaches its loop.
+bool knows_model(const ClusterMap& map) { return map.parameter_count > 0 || map.max_shards > 0; }
+
+// A job scheduler may start several hosts on one machine.
+std::uint32_t workers_on_machine(const ClusterMap& map, const Host& own) {
+  std::uint32_t count = 0;
+  for (const Host& host : map.hosts) {
+    if (host.offer.name == own.offer.name && host.presence == Presence::Active)
+      count += host.offer.workers;
+  }
+  return count;
+}
+
 }  // namespace
 
 RunEnd end_without_main_script() {
@@ -59,13 +72,48 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
   }
   if (slot.report.state != WorkerState::Returns || !may_start) return;
   if (!parts_.turn.has_come(slot.due) || !parts_.children.is_free(node)) return;
+  if (!has_turn(map, spawn)) return;
   slot.report.state = WorkerState::Runs;
   parts_.children.spawn(spawn);
+}
+
+// Scripts may write caches and choose folders before their loop. With `main_first`, the main script
+// does so alone. Other hosts wait for it too, because they may share its disk. If they do not, they
+// need caches of their own, so each of them then starts one script before its others.
+//
+// The coordinator limits the wait for the main script to `start_timeout`.
+bool Workers::has_turn(const ClusterMap& map, const Spawn& spawn) {
+  if (!parts_.options.main_first || spawn.is_main || spawn.node.role != Role::Worker) return true;
+  if (!knows_model(map)) {
+    const bool is_main_elsewhere = map.host_of(worker_node({map.main_worker})) != parts_.self;
+    if (is_main_elsewhere && !std::exchange(has_said_waiting_, true))
+      parts_.turn.notify("waiting for the main worker to reach its loop (--main-first)");
+    return false;
+  }
+  const auto is_preparing = [&](const auto& each) {
+    const Child* const child = parts_.children.living(each.first);
+    return each.first.role == Role::Worker && child != nullptr &&
+           !parts_.turn.has_come(child->since + parts_.options.start_timeout);
+  };
+  return has_reached_loop_ || std::ranges::none_of(slots_, is_preparing);
+}
+
+void Workers::advise_main_first(const ClusterMap& map, const Child& child) {
+  constexpr int kExceptionExitCode = 1;  // Python's code after an uncaught exception.
+  if (!parts_.options.is_script || parts_.options.main_first || child.has_reached_loop) return;
+  const bool has_known_cause = child.is_script_refused || child.stop || child.out_of_memory;
+  if (child.ended->exit_code != kExceptionExitCode || has_known_cause) return;
+  if (workers_on_machine(map, *map.find(parts_.self)) < 2) return;
+  if (std::exchange(has_advised_, true)) return;
+  parts_.turn.notify(
+      "the script has failed before its loop, beside other workers. If they write the same files, "
+      "such as a cache, add --main-first");
 }
 
 void Workers::listen(Slot& slot, const Child& child) {
   const NodeId node = slot.report.node;
   if (node.role != Role::Worker) return;
+  has_reached_loop_ |= child.has_reached_loop;
   const Child* const coordinator = parts_.children.find(kCoordinator);
   if (coordinator != nullptr && coordinator->stats) {
     const std::vector<WorkerStats>& all = coordinator->stats->workers;
@@ -92,6 +140,7 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   const bool has_thrown = child.script_end.value_or(ExitCode::Ok) != ExitCode::Ok;
   slot.has_done_well = child.has_ended_well() ||
                        (child.stop && child.stop->exit_code == ExitCode::Ok && !has_thrown);
+  if (may_start) advise_main_first(map, child);
   if (is_main_script(child) && ends_the_run(map, slot, child)) return;
 
   ++slot.report.deaths;
@@ -115,6 +164,11 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
   if (child.refusal) {
     if (map.stage != Stage::New || must_start_anew(child)) return false;
     end.why = cat("the run has refused the script: ", child.refusal->why);
+  } else if (child.has_ended_well() && !child.script_end && map.stage == Stage::New &&
+             !parts_.options.is_resumed) {  // A resumed script may have no steps left.
+    end.why =
+        "the script did not train through Paceline: does it reach its training? A plain loop must "
+        "use the loader of paceline.prepare(model, optimizer, loader)";
   } else if (child.has_ended_well()) {
     end = end_of_healthy_script(child);
   } else if (slot.report.state == WorkerState::Gone && child.ended->signal == 0 &&

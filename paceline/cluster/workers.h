@@ -55,6 +55,8 @@ class Workers {
   };
 
   void keep(const ClusterMap& map, const Spawn& spawn, bool may_start);
+  bool has_turn(const ClusterMap& map, const Spawn& spawn);
+  void advise_main_first(const ClusterMap& map, const Child& child);
   void listen(Slot& slot, const Child& child);
   void on_exit(const ClusterMap& map, Slot& slot, const Child& child, bool may_start);
   bool ends_the_run(const ClusterMap& map, const Slot& slot, const Child& child);
@@ -69,6 +71,9 @@ class Workers {
   std::optional<ScriptEnd> script_end_;
   std::optional<std::string> late_failure_;
   std::optional<RunEnd> heard_end_;
+  bool has_reached_loop_ = false;  // A script on this host has.
+  bool has_said_waiting_ = false;
+  bool has_advised_ = false;
 };
 
 }  // namespace paceline::core::agent

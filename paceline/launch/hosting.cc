@@ -18,6 +18,7 @@
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
+#include "paceline/launch/script_files.h"
 #include "paceline/net/address.h"
 #include "paceline/os/cores.h"
 #include "paceline/os/file.h"
@@ -73,6 +74,14 @@ Status enter_job(const Hosting& hosting, const std::string& run) {
   return address.empty() ? hosting.job->publish({}) : hosting.job->publish({{address, map.token}});
 }
 
+// Each worker is rank 0 of its own group of one. python/paceline/_patches/torchrun.py lets such a
+// group meet in memory, so it needs no port.
+void set_variables_of_torchrun() {
+  for (const char* name : {"RANK", "LOCAL_RANK", "GROUP_RANK", "MASTER_PORT"}) setenv(name, "0", 1);
+  for (const char* name : {"WORLD_SIZE", "LOCAL_WORLD_SIZE"}) setenv(name, "1", 1);
+  setenv("MASTER_ADDR", "127.0.0.1", 1);
+}
+
 void set_environment_of_children(const store::RunSpec& config) {
   unsetenv(kJoinVariable);
   unsetenv(kInvitationVariable);
@@ -82,6 +91,7 @@ void set_environment_of_children(const store::RunSpec& config) {
   const auto threads = std::max(1U, os::usable_cores() / std::max(1U, config.cluster.workers));
   setenv("OMP_NUM_THREADS", cat(threads).c_str(), 0);
   setenv("PYTHONHASHSEED", "0", 0);  // All workers then iterate sets of strings in the same order.
+  if (config.cluster.torchrun_env) set_variables_of_torchrun();
   set_package_path();
 }
 
@@ -320,7 +330,9 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
     return;  // Another machine has finished the run, and this one's statistics are old.
   if (result.setup_seconds) {
     std::string model = where_the_model_is(hosting, result, "");
-    if (result.saved.is_complete && !result.saved.model.empty())
+    if (const std::string files = main_files_text(result.folder); !files.empty())
+      model += cat("; the main script has saved ", files);
+    else if (result.saved.is_complete && !result.saved.model.empty())
       model += "; if your script saves its own model, use that one";
     const auto main_host = remote_main_host(result.folder);
     if (main_host) model += cat("; the main script saves its files on ", *main_host);
@@ -334,9 +346,7 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(hosting, result, "the model is in ")));
   } else if (has_ended_well) {
-    notify(
-        "the script did not train through Paceline: does it reach its training? A plain loop must "
-        "use the loader of paceline.prepare(model, optimizer, loader)");
+    notify("the run has completed no step");
   }
   say_trouble(result);
 }
@@ -428,6 +438,8 @@ int run_planned(Hosting hosting, const Session& session) {
   HostResult result = run_agent(hosting, *folder, session);
   if (!hosting.config.is_script()) check_divergence(result);
   if (has_joined) name_saved_folders(result.folder);
+  for (const std::string& line : set_aside_copies(result.folder, hosting.config.cluster.main_first))
+    notify(line);
   finish(hosting, result, session.monitor);
   for (const std::string& refusal : result.refusals) notify(refusal);
   const ExitCode code =

@@ -166,6 +166,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
   if (args.exact) overrides.push_back({"sync.exact", "true", "--exact"});
   if (args.merge) overrides.push_back({"sync.merge", "true", "--merge"});
+  if (args.main_first) overrides.push_back({"cluster.main_first", "true", "--main-first"});
+  if (args.torchrun_env) overrides.push_back({"cluster.torchrun_env", "true", "--torchrun-env"});
   if (args.exchange) overrides.push_back({"sync.exchange", *args.exchange, "--exchange"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
   Result<store::RunSpec> config = parse(overrides);

@@ -112,6 +112,8 @@ bool is_our_option(const std::string& name, const std::string& value) {
                                    "--accept-difference",
                                    "--remote-python",
                                    "--remote-wheel",
+                                   "--main-first",
+                                   "--torchrun-env",
                                    "--no-attach"};
   return ours.contains(name);
 }

@@ -284,6 +284,7 @@ void Host::take(Children::News news) {
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);
+    feed(agent::ChildSaid{news.child, agent::ScriptRefused{}});
   } else if (const auto* saved = std::get_if<store::SavedFiles>(&event)) {
     const bool is_new = !files_.has_model() && !saved->model.empty();
     files_.note(*saved);

@@ -106,7 +106,10 @@ Status RunProcess::begin() {
   os::make_non_blocking(in_);
   if (const Status job = read_job(); !job) return job;
   script_role = job_.is_main ? ScriptRole::Main : ScriptRole::Other;
-  if (embedded_ != nullptr) send(ScriptProcess{os::process_id()});
+  if (embedded_ != nullptr) {
+    send(ScriptProcess{os::process_id()});
+    send(core::agent::ReachedLoop{});
+  }
   folder_.link = job_.link;
   if (!log_.is_open()) log_ = os::open_to_append(folder().log(self_));  // The folder has moved.
   auto config = store::read_run_spec(folder().config().string());

@@ -29,7 +29,7 @@ from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
-from paceline._base import advice, environment, saved_folders, saving, versions
+from paceline._base import advice, environment, saved_files, saved_folders, saving, versions
 from paceline._data.generators import offset_seeds
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -496,6 +496,8 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
             old_files.of_worker(current().settings).keep(os.path.realpath(path))
         saved_folders.note_file(path)
         board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
+        if not is_main() and not current().cursor.is_behind:  # It may have written a path that the main worker does not use.
+            saved_files.note_written(current().settings, os.path.realpath(path), "other")
 
 
 # ---- the state of the run ----

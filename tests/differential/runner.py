@@ -104,6 +104,8 @@ def run_shared(case, folder, python, step_seconds):
     }
     (folder / "day.json").write_text(json.dumps(plan))
     command = [PACELINE, "run", "-np", str(len(SLOWNESS[case.fleet]))]
+    if case.loop == "torchrun":
+        command.append("--torchrun-env")
     variables = {"PACELINE_PYTHON": str(python)}
     codes = [_execute([*command, "train.py"], folder, variables)]
     if case.resumes and (folder / "fault").exists():

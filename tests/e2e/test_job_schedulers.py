@@ -49,6 +49,16 @@ if os.environ["AGE"] == "old":
 pathlib.Path("model").write_text(os.environ["AGE"])
 """
 
+# A job finishes only if its script trains.
+ONE_STEP = """
+import paceline, torch
+model = torch.nn.Linear(1, 1)
+optimizer = torch.optim.SGD(model.parameters())
+for batch in paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(1, 1)))[-1]:
+    model(batch).sum().backward()
+    optimizer.step()
+"""
+
 SLURM = """
 ClusterName=t
 SlurmctldHost={host}(127.0.0.1)
@@ -276,7 +286,7 @@ def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
         )
         return done.returncode, done.stdout.strip()
 
-    (tmp_path / "gpus.py").write_text("import os; print(os.environ['CUDA_VISIBLE_DEVICES'])")
+    (tmp_path / "gpus.py").write_text("import os; print(os.environ['CUDA_VISIBLE_DEVICES'])" + ONE_STEP)
     assert start("0", node="1") == (0, "0,1,2,3")
     assert start("1", node="2") == (0, "0")
     assert start("1") == (0, ""), "the job has finished"
@@ -285,7 +295,7 @@ def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
 
 @pytest.mark.full
 def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path):
-    (tmp_path / "train.py").write_text(FREEZES)
+    (tmp_path / "train.py").write_text(FREEZES + ONE_STEP)
     command = [BIN / "paceline", "run", "-np", "1", "--resume", "auto", "--job", "a", "--set", "cluster.lost_after=4", "train.py"]
     with subprocess.Popen(command, cwd=tmp_path, env=environment(AGE="old"), stdout=subprocess.PIPE) as old:
         host = int(old.stdout.readline())

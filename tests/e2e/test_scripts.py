@@ -255,12 +255,12 @@ def test_backup_workers_need_others_to_wait_for(tmp_path):
     options = ["-np", 2, "--sync", "backup:2"]
     closed = run_script(tmp_path / "empty.py", options=options, cwd=tmp_path)
     assert closed.returncode == 2 and "none of 2 workers; write 'backup:1' or less" in closed.stderr
-    assert run_script(tmp_path / "empty.py", options=[*options, "--open=127.0.0.1:0"], cwd=tmp_path).returncode == 0
+    assert "did not train" in run_script(tmp_path / "empty.py", options=[*options, "--open=127.0.0.1:0"], cwd=tmp_path).stderr
 
 
 @pytest.mark.full
 def test_a_script_without_paceline_is_told_so(tmp_path):
-    done, _ = run(tmp_path, workers=2, script="print('alone')", options=[])
+    done, _ = run(tmp_path, workers=2, script="print('alone')", exit_code=4, options=[])
     assert done.stdout == "alone\n", "the others print into their logs"
     assert "paceline.prepare(" in done.stderr
 
@@ -278,7 +278,7 @@ def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
     """Else each would split its data in another way, and train on the samples that the first one tests with."""
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "2,5")
     os.mkfifo(tmp_path / "meeting")
-    done, _ = run(tmp_path, workers=2, script=BEFORE_PREPARE, options=[])
+    done, _ = run(tmp_path, workers=2, script=BEFORE_PREPARE, exit_code=4, options=[])
     log = next(tmp_path.glob("runs/2*/logs/worker-1.log")).read_text()
     (gpu, *draws), (other_gpu, *other_draws) = done.stdout.split(), log.splitlines()[0].split()
     assert (gpu, other_gpu) == ("2", "5")

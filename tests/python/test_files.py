@@ -1,5 +1,6 @@
 """Workers that save to one path, in every order of their operations."""
 
+import io
 import itertools
 import os
 import pathlib
@@ -113,6 +114,23 @@ def test_the_new_place_of_a_saved_file_comes_home_too(tmp_path, monkeypatch, ope
     main.save(write, "model", tmp_path / "last")
     getattr(main, operation)(usual, tmp_path / "last", volume / "best")
     assert volume / "best" in saved_folders.results(tmp_path)
+
+
+def test_a_saved_buffer_is_a_saved_file_and_each_write_notes_whose_weights_it_has(tmp_path):
+    def saved(value):
+        torch.save(value, buffer := io.BytesIO())
+        return buffer.getvalue()
+
+    write("", tmp_path / "training-began")
+    words = memoryview(bytearray(Board.BYTES)).cast("q")
+    main, other = worker(tmp_path, Board(words, True)), worker(tmp_path, Board(words, False))
+    idle = worker(tmp_path, Board(words, False), is_behind=True)
+    for files, name in (other, "shared"), (main, "shared"), (other, "own"), (idle, "old"), (idle, "shared"):
+        files.write_bytes(pathlib.Path.write_bytes, tmp_path / name, saved(files is main))
+    idle.write_bytes(pathlib.Path.write_bytes, tmp_path / "log", b"text")
+    notes = [path.read_text().split("\0") for path in tmp_path.glob("saved-files/*")]
+    assert {os.path.basename(path): kind for path, kind, *_ in notes} == {"shared": "main", "own": "other", "old": "stale"}
+    assert torch.load(tmp_path / "shared") is True
 
 
 def test_a_saved_file_has_the_bytes_that_it_has_alone(tmp_path):

@@ -13,7 +13,7 @@ import shutil
 import stat
 import sys
 from collections.abc import Callable
-from typing import Any, NoReturn, cast
+from typing import Any, cast
 
 from paceline.errors import InvalidArgument, NotFound, Unavailable
 
@@ -142,18 +142,6 @@ def follow_main_worker() -> None:
     global _ask_is_main
     claim_worker()
     _ask_is_main = library().paceline_is_main
-
-
-def can_restart() -> bool:
-    """Says whether this process is a worker that has not joined its run yet."""
-    return bool(_text) and _ask_is_main is None
-
-
-def restart(variables: dict[str, str], folder: str) -> NoReturn:
-    """Replaces this process by a new start of its script."""
-    sys.stdout.flush()
-    os.chdir(folder)
-    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], variables | {"PACELINE_WORKER": _text})
 
 
 def program() -> str:

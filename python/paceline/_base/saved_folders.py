@@ -13,7 +13,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from paceline._base import environment
+from paceline._base import environment, saved_files
 from paceline._base.process import logger
 
 _LIST = "saved-folders"  # File in the run's folder. A zero byte ends each path.
@@ -27,11 +27,13 @@ def note_file(file: object) -> None:
         name = os.path.realpath(os.fsdecode(path))
         folder = os.path.dirname(name)
         _note(run, name if _is_common(folder) else folder)
+        _note_result(name)
 
 
 def note_folder(folder: object) -> None:
     """Call it after the save. Adapters, pipelines and pooling layers go into sub-folders."""
     if isinstance(folder, (str, os.PathLike)) and (run := _run_folder()):
+        _note_result(os.path.realpath(folder))
         for place in [Path(folder), *Path(folder).glob("[!.]*/")]:
             with contextlib.suppress(OSError):
                 if any(_results_in(place, run)):
@@ -62,6 +64,11 @@ def _run_folder() -> Path | None:
         return None
     run = Path(environment.settings.folder_now())
     return run if os.path.exists(run / "training-began") else None
+
+
+def _note_result(path: str) -> None:
+    assert environment.settings
+    saved_files.note_result(environment.settings, path)
 
 
 def _note(run: Path, folder: str) -> None:

@@ -44,7 +44,7 @@ _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
 # The driver lets the machines join, and says itself where their files end up.
-_NOT_SHOWN = re.compile(r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on) .*\n|; the main script saves .*")
+_NOT_SHOWN = re.compile(r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on) .*\n|; the main script .*")
 _RESULT = re.compile(r"paceline: (model:|no steps were left|the model is in).*|^report .*", re.MULTILINE)
 _NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.

@@ -74,10 +74,8 @@ def describe() -> list[dict[str, str]]:
 
 IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_module", "The run attaches without a line in the script.")
 SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
+WRITE_BYTES = Patch("python", "pathlib.Path", "write_bytes", "A script may give torch.save a buffer, and write the file itself.")
 EXIT = Patch("python", "sys", "exit", "Python tells no exit handler whether the script has failed.")
-TORCHRUN = Patch(
-    "python", "os.environ", "__getitem__ __contains__ get pop setdefault", "Scripts for torchrun need RANK, but frameworks must not see it."
-)
 RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for a port. No hook replaces a scheme.")
 DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")
 LOSSES = Patch(
@@ -95,7 +93,7 @@ CONSTRUCTORS = Patch(
 )
 HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "One worker saves, and its files come home.")
 WANDB = Patch("wandb", "wandb", "init", "A resumed script goes on with its runs. A variable would give all of them one id.")
-EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and a script may fail without RANK.")
+EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and an error about RANK gets advice.")
 
 # ---- where another process may write the same files, or after the first torch.save to a file ----
 

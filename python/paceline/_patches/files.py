@@ -1,7 +1,7 @@
 """Lets all workers call `torch.save` with one path, and then rename, link, copy or remove that file.
 
 The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main worker's file alone,
-and waits until the main worker has done the same thing. It writes all other paths as the script asks.
+and waits until the main worker has done the same thing. It writes all other paths as the script asks, and notes them in `saved_files`.
 
 A new file takes the place of the old one, because any other worker may be reading it, also from another machine. A file that the script
 has open, or that cannot be replaced, is written in place.
@@ -14,6 +14,7 @@ import functools
 import io
 import os
 import pathlib
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,7 +22,7 @@ from typing import Any
 import torch
 
 from paceline import _patches
-from paceline._base import saved_folders, saving
+from paceline._base import saved_files, saved_folders, saving
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._patches import old_files
@@ -31,6 +32,7 @@ _Function = Callable[..., Any]
 _LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
 _WRITE_SECONDS = 600.0
 _MAX_LINKS = 40
+_ARCHIVE = re.compile(rb"PK\x03\x04.{26}[^/]*/data\.pkl", re.DOTALL)  # The start of what `torch.save` writes.
 
 
 class _Wrapped:
@@ -54,9 +56,11 @@ class SharedFiles:
     def __init__(
         self, settings: Settings, board: Callable[[], saving.Board | None], position: Callable[[], tuple[saving.Moment, bool]]
     ) -> None:
+        self._settings = settings
         self._folder, self._board, self._position = settings.folder_now, board, position
         self._old = old_files.of_worker(settings)
         self._has_warned = False
+        self._process = os.getpid()
         self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
         self._follow_saved_files: Callable[[], None] = lambda: None
         self._known: dict[str, object] = {}  # Paths that the script has saved to, each with the identity of this worker's last file there.
@@ -65,6 +69,7 @@ class SharedFiles:
         """Without other writers, no path is shared before it is saved. So `os` and `shutil` stay as they are until then."""
         _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
         self._follow_saved_files = functools.cache(self._wrap_file_operations)
+        _patches.WRITE_BYTES.wrap(pathlib.Path, "write_bytes", self.write_bytes)
         if self._has_other_writers:  # The script may import these functions by their names.
             self._follow_saved_files()
 
@@ -84,6 +89,14 @@ class SharedFiles:
             self._write_open(name, f, lambda: usual(obj, f, *args, **kwargs))
         else:
             usual(obj, f, *args, **kwargs)
+
+    def write_bytes(self, original: Callable[[pathlib.Path, bytes], int], path: pathlib.Path, data: bytes) -> int:
+        """A script may save into a buffer once, and write these bytes to several files, such as its last and its best model."""
+        is_saved = isinstance(data, (bytes, bytearray, memoryview)) and _ARCHIVE.match(bytes(data[:512]))
+        if not is_saved or os.getpid() != self._process or not _name_of(path):
+            return original(path, data)
+        self.save(lambda _, part: original(pathlib.Path(part), data), None, path)
+        return len(data)
 
     def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
         if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
@@ -122,6 +135,7 @@ class SharedFiles:
             write()
             file.truncate()
             self._known[name] = saving.identity(file.fileno())
+            self._note_writer(name)
         if not self._leads() and self._marker(name).exists() and not self._has_warned:
             self._has_warned = True
             text = "paceline: several workers open %s for torch.save, so it may not be the main worker's file. Give torch.save the path"
@@ -152,6 +166,12 @@ class SharedFiles:
     def _note_written(self, name: str) -> None:
         self._known[name] = saving.identity(name)
         self._old.note_written(name)
+        self._note_writer(name)
+
+    def _note_writer(self, name: str) -> None:
+        _, is_behind = self._position()
+        kind: saved_files.Kind = "stale" if is_behind else "main" if self._leads() else "other"
+        saved_files.note_written(self._settings, name, kind)
 
     @contextlib.contextmanager
     def _in_turn(self, name: str, source: str) -> Iterator[None]:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import json
 import os
 import random
+import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import ModuleType, TracebackType
 
 _HOOKS = {
     "torch": "to_torch",
@@ -23,6 +25,7 @@ _HOOKS = {
     "lightning.fabric": "to_fabric",
     "lightning_fabric": "to_fabric",
 }
+_TORCHRUN_VARIABLES = {"RANK", "LOCAL_RANK", "GROUP_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT"}
 
 
 class _Finder:
@@ -63,6 +66,20 @@ def _random_state() -> object:
     return random.getstate()[1][:-1]
 
 
+def _advise_torchrun_env(
+    original: Callable[..., None], kind: type[BaseException], error: BaseException, trace: TracebackType | None
+) -> None:
+    """Adds a line to the traceback if the error concerns a missing variable of torchrun. A script may read one before any import."""
+    original(kind, error, trace)
+    words = set(re.findall(r"\w+", str(error)))
+    while trace and "NoneType" in words:  # The error of `int(os.getenv("RANK"))` does not name the variable, but the code does.
+        words.update(constant for constant in trace.tb_frame.f_code.co_consts if isinstance(constant, str))
+        trace = trace.tb_next
+    missing = sorted(name for name in _TORCHRUN_VARIABLES if name in words and name not in os.environ)
+    if missing:
+        print(f"paceline: {missing[0]} is not set. If the script needs the variables of torchrun, add --torchrun-env", file=sys.stderr)
+
+
 def _run_hidden_file() -> None:
     """This file hides the user's own sitecustomize."""
     sys.path[:] = [folder for folder in sys.path if folder != os.path.dirname(__file__)]
@@ -80,3 +97,4 @@ if __name__ == "sitecustomize":
     finally:
         if "PACELINE_WORKER" in os.environ:
             sys.meta_path.insert(0, _Finder())
+            sys.excepthook = functools.partial(_advise_torchrun_env, sys.excepthook)  # This is the entry EXCEPTHOOK of `_patches`.

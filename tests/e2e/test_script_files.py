@@ -1,0 +1,57 @@
+"""The result of a run is the main worker's model, whatever the other workers have saved."""
+
+from conftest import run_script
+
+NUMBERED_FOLDER = """
+import pathlib, paceline, torch
+assert paceline.is_main() or pathlib.Path("runs/latest/training-began").exists(), "this worker has started too early"
+folder = pathlib.Path("out", str(1 + len(list(pathlib.Path().glob("out/*")))))
+folder.mkdir(parents=True)
+model = torch.nn.Linear(4, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.01)
+for batch in paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.randn(16, 4), 4))[-1]:
+    torch.save(model.state_dict(), folder / "best.pt")
+    model(batch).square().mean().backward()
+    optimizer.step()
+"""
+
+# One process leaves the notes of several workers. It needs no PyTorch.
+NOTES = """
+import json, os, pathlib
+folder = json.loads(os.environ.pop("PACELINE_WORKER"))["folder"]
+from paceline._base import saved_files
+from paceline._base.environment import Settings
+
+def save(name, *kinds):
+    (path := pathlib.Path(name).resolve()).parent.mkdir(exist_ok=True)
+    path.touch()
+    for kind in kinds:
+        saved_files.note_written(Settings(folder=folder, rank=int(kind != "main")), str(path), kind)
+
+save("cache/best.pt", "other")
+pathlib.Path(folder, "training-began").touch()
+save("train/best.pt", "other")
+save("train-2/best.pt", "main")
+save("train/own.pt", "other")
+save("train/idle.pt", "stale")
+save("train/shared.pt", "stale", "main")
+save("train/replaced-from-another-machine.pt", "stale")
+os.utime("train/replaced-from-another-machine.pt", (1, 1))
+"""
+
+
+def test_with_main_first_the_first_folder_has_the_only_model_and_the_run_names_it(tmp_path):
+    (tmp_path / "train.py").write_text(NUMBERED_FOLDER)
+    done = run_script(tmp_path / "train.py", options=["-n", 2, "--main-first"], cwd=tmp_path)
+    assert done.returncode == 0 and "is lost" not in done.stderr, done.stderr
+    assert list(tmp_path.glob("out/*/*.pt")) == [tmp_path / "out/1/best.pt"] and (tmp_path / "out/2").is_dir()
+    assert "the main script has saved out/1/best.pt\n" in done.stderr
+
+
+def test_the_run_renames_stale_files_and_copies_in_other_folders(tmp_path):
+    (tmp_path / "train.py").write_text(NOTES)
+    done = run_script(tmp_path / "train.py", options=["-n", 1], cwd=tmp_path)
+    renamed = sorted(str(path.relative_to(tmp_path)) for path in tmp_path.glob("*/*.worker*"))
+    assert renamed == ["train/best.pt.worker1", "train/idle.pt.worker1"], done.stderr
+    assert "The result is train-2/best.pt, not train/best.pt. With --main-first" in done.stderr
+    assert done.returncode != 0 and "the script did not train through Paceline" in done.stderr
