@@ -5,6 +5,9 @@ import math
 import pytest
 import torch
 from paceline._agreement import frozen
+from paceline._base.environment import Settings
+from paceline._state.tensors import FlatModel
+from paceline._step.session import Session
 
 
 def differing(own, first):
@@ -68,3 +71,19 @@ def test_very_many_tensors_share_their_facts(monkeypatch):
     monkeypatch.setattr(frozen, "_MAX_FACTS", 2)
     first = {name: torch.randn(99) for name in "abcdef"}
     assert differing(first | {"e": first["f"], "f": first["e"]}, first) == ["the frozen tensor d (or one of the next 2 of its shape)"]
+
+
+def test_a_prepared_model_is_compared_unless_it_trains_or_is_an_average():
+    def described():
+        flat = FlatModel([adapter], frozen_models=session.components.frozen_models())
+        return flat.names, [fact.name for fact in frozen.describe(flat.frozen_tensors())], flat.frozen_hash()
+
+    base, adapter, average = (torch.nn.Linear(4, 4, bias=False) for _ in range(3))
+    session = Session(Settings())
+    session.add(adapter, torch.optim.SGD(adapter.parameters()))
+    session.add_average(average)
+    session.compare_frozen([adapter, average, base, "a loader"])
+    names, facts, checksum = described()
+    assert (names, facts) == (["weight"], ["the frozen tensor weight of the frozen model 1"])
+    base.weight.data += 1
+    assert described()[2] != checksum

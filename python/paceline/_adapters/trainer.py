@@ -286,6 +286,7 @@ class _Training:
     def train(self, usual: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
         self._session.begin_training()
         self._session.configure(**self.options)
+        self._session.compare_frozen(_compat.models_and_loaders_of(self._trainer.accelerator))  # Such as a reference model.
         self._reset()
         self._ignore_keys = args[2] if len(args) > 2 else kwargs.get("ignore_keys_for_eval")
         checkpoint = args[0] if args else kwargs.get("resume_from_checkpoint")

@@ -70,6 +70,7 @@ class Trainings:
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
             Trainings._attached = None
             self._prepare(loader, *objects)
+            current().compare_frozen(self._known())
             Trainings._attached = current().components
             usual = type(loader).__iter__
             self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.

@@ -9,6 +9,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
+from torch.optim.swa_utils import AveragedModel
 
 from paceline import _compat
 from paceline._base.refusals import refuse_sharding
@@ -29,6 +30,7 @@ class Components:
     scalers: list[torch.amp.GradScaler] = dataclasses.field(default_factory=list)
     averages: list[Any] = dataclasses.field(default_factory=list)
     wrappers: dict[Optimizer, object] = dataclasses.field(default_factory=dict)
+    prepared: list[torch.nn.Module] = dataclasses.field(default_factory=list)  # A framework's models, trained or not.
 
     def add(self, obj: Any) -> None:
         """Adds one object, without the wrappers of other packages. Raises InvalidArgument if it is of no known kind."""
@@ -50,6 +52,13 @@ class Components:
             raise InvalidArgument(f"Paceline cannot use a {type(obj).__name__}", fix)
         if all(obj is not known for known in group):
             group.append(obj)
+
+    def frozen_models(self) -> list[torch.nn.Module]:
+        """Returns the prepared models that are neither trained nor an average of the weights, such as a base model or a teacher."""
+        optimizers = [*self.optimizers, *instances.of(Optimizer)]
+        trained = {weight for optimizer in optimizers for group in getattr(optimizer, "param_groups", ()) for weight in group["params"]}
+        changing = [*map(_compat.unwrap, self.models), *self.averages, *instances.of(AveragedModel)]
+        return [model for model in self.prepared if model not in changing and trained.isdisjoint(model.parameters())]
 
     def complete(self) -> None:
         """Adds the optimizers, schedulers and scalers of each kind that the script has given none of. A joiner needs their state too."""

@@ -42,6 +42,18 @@ def _is_frozen(layer: torch.nn.Module, name: str) -> bool:
     return not any(own.requires_grad and own.ndim > 1 for own in layer.parameters(recurse=False))  # It may quantize these anew.
 
 
+def _weights_of(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yields the parameters, and the buffers of quantized weights. It loads one offloaded weight at a time."""
+    for name, parameter in model.named_parameters(remove_duplicate=False):
+        values = _compat.offloaded_weight(model, name) if parameter.is_meta else parameter
+        if values is not None and has_values(values) and values.numel() > 0:
+            yield _compat.plain_name(name), values.to(parameter.dtype) if parameter.is_meta else values
+    for name, buffer in model.named_buffers():
+        path, _, attribute = name.rpartition(".")
+        if has_values(buffer) and buffer.numel() > 0 and _is_frozen(model.get_submodule(path), attribute):
+            yield _compat.plain_name(name), buffer
+
+
 def bit_sums(tensor: torch.Tensor) -> list[int]:
     """Returns a checksum. Sums are as fast as memory."""
     words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
@@ -241,6 +253,7 @@ class FlatModel:
 
     A backward pass completes the vector from its end. The optimizers may train parameters
     that no model has, such as the temperature of a loss. These travel too, and so do the frozen parameters in `trained`.
+    The weights of `frozen_models` never travel. They only count among the `frozen_tensors`.
 
     Raises
     ------
@@ -253,7 +266,9 @@ class FlatModel:
         models: Sequence[torch.nn.Module],
         optimizers: Sequence[Optimizer] = (),
         trained: Collection[torch.Tensor] = (),
+        frozen_models: Sequence[torch.nn.Module] = (),
     ) -> None:
+        self._frozen_models = frozen_models
         self.modules = [_compat.unwrap(wrapped) for wrapped in models]
         self._aliases: dict[torch.Tensor, list[str]] = {}
         self._views: dict[int, FlatView] = {}  # By the ids of their vectors.
@@ -448,6 +463,8 @@ class FlatModel:
         yield from (([name], buffer) for name, buffer in self._frozen_buffers().items())
         yield from ((self._aliases[parameter], parameter) for parameter in self._frozen)
         yield from self._offloaded()
+        for number, model in enumerate(self._frozen_models, 1):
+            yield from (([f"{name} of the frozen model {number}"], weight) for name, weight in _weights_of(model))
 
     def frozen_hash(self) -> str:
         """Returns a hash of the bits of the frozen tensors. It is empty if there are none."""

@@ -25,13 +25,15 @@ import contextlib
 import dataclasses
 import functools
 import json
-from collections.abc import Callable, Iterator, Sequence
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
+from paceline import _compat
 from paceline._base import environment, process, saving, watchdog
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.clock import clock
@@ -85,6 +87,7 @@ class Session:
         self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
+        self._earlier_models: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()  # Models of this script's finished trainings.
         self._reset()
 
     def _reset(self) -> None:
@@ -115,6 +118,7 @@ class Session:
         for schedule in self.replica.schedules:
             schedule.release()
         self.cleanup.close()
+        self._earlier_models.update(map(_compat.unwrap, [*self.components.models, *self.components.prepared]))
         self.recorder = self.recorder.successor()
         step = self.progress.step - self.progress.run_start
         self.setup = Setup(self.settings, Phase(self.setup.phase.training + 1, first_step=step, step=step))
@@ -132,6 +136,15 @@ class Session:
         for component in objects:
             self.components.add(component)
         self._update_guard.guard_optimizers()
+
+    def compare_frozen(self, prepared: Iterable[object]) -> None:
+        """Takes all that a framework has prepared. The run refuses a worker whose frozen models among these objects differ.
+
+        It leaves out the models of earlier trainings, because a worker may have missed their steps.
+        """
+        self._check_not_joined()
+        models = (_compat.unwrap(model) for model in prepared if isinstance(model, torch.nn.Module))
+        self.components.prepared = [model for model in dict.fromkeys(models) if model not in self._earlier_models]
 
     def add_average(self, average: object) -> None:
         """Makes averaged weights a part of the replica. After a framework's training, they belong to the next one."""
@@ -258,7 +271,7 @@ class Session:
 
     def _make_replica(self) -> Replica:
         components = self.components
-        model = FlatModel(components.models, components.optimizers)
+        model = FlatModel(components.models, components.optimizers, frozen_models=components.frozen_models())
         setup = self.setup = self.setup.with_model(model, components.optimizers)
         self.progress.lacks_checkpoint = setup.lacks_checkpoint
         self.progress.run_start -= setup.phase.first_step
@@ -299,7 +312,8 @@ class Session:
         components.add_newer()
         self._update_guard.guard_optimizers()
         replica.schedules += map(self._update_guard.guard_scheduler, components.schedulers[len(replica.schedules) :])
-        replica.set_model(FlatModel(components.models, components.optimizers, trained={*old.parameters, *old.added}))
+        trained = {*old.parameters, *old.added}
+        replica.set_model(FlatModel(components.models, components.optimizers, trained, components.frozen_models()))
         replica.mark_trained()
         growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
         # Another script runs the hooks that have added these parameters only if the run sends it past this epoch.
