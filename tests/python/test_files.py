@@ -22,10 +22,10 @@ def write(text, path):
     pathlib.Path(path).write_text(text)
 
 
-def worker(folder, board, epoch=lambda: 0, is_behind=False, **options):
+def worker(folder, board, epoch=lambda: 0, is_behind=False, is_trained=False, **options):
     rank = int(not board.is_main)
     settings = Settings(**{"folder": str(folder), "rank": rank, "local": rank} | options)
-    return SharedFiles(settings, lambda: board, lambda: (Moment(epoch(), AFTER_LOOP), is_behind))
+    return SharedFiles(settings, lambda: board, lambda: (Moment(epoch(), AFTER_LOOP), is_behind), lambda: is_trained)
 
 
 def start(folder, **options):
@@ -131,6 +131,14 @@ def test_a_saved_buffer_is_a_saved_file_and_each_write_notes_whose_weights_it_ha
     notes = [path.read_text().split("\0") for path in tmp_path.glob("saved-files/*")]
     assert {os.path.basename(path): kind for path, kind, *_ in notes} == {"shared": "main", "own": "other", "old": "stale"}
     assert torch.load(tmp_path / "shared") is True
+
+
+@pytest.mark.parametrize("is_trained, kind", [(False, "stale"), (True, "main")])
+def test_a_main_worker_that_is_behind_saves_a_result_unless_it_has_its_initial_weights(tmp_path, is_trained, kind):
+    write("", tmp_path / "training-began")
+    main, _ = start(tmp_path, is_behind=True, is_trained=is_trained)
+    main.save(write, "model", tmp_path / "best")
+    assert [path.read_text().split("\0")[1] for path in tmp_path.glob("saved-files/*")] == [kind]
 
 
 def test_a_saved_file_has_the_bytes_that_it_has_alone(tmp_path):

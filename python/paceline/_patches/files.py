@@ -51,12 +51,19 @@ class _Wrapped:
 
 
 class SharedFiles:
-    """Wraps a worker's file operations. `position` returns the script's moment, and whether it is behind the run."""
+    """Wraps a worker's file operations.
+
+    `position` returns the script's moment, and whether it is behind the run. `is_trained` says whether its model has weights of the run.
+    """
 
     def __init__(
-        self, settings: Settings, board: Callable[[], saving.Board | None], position: Callable[[], tuple[saving.Moment, bool]]
+        self,
+        settings: Settings,
+        board: Callable[[], saving.Board | None],
+        position: Callable[[], tuple[saving.Moment, bool]],
+        is_trained: Callable[[], bool],
     ) -> None:
-        self._settings = settings
+        self._settings, self._is_trained = settings, is_trained
         self._folder, self._board, self._position = settings.folder_now, board, position
         self._old = old_files.of_worker(settings)
         self._has_warned = False
@@ -169,8 +176,13 @@ class SharedFiles:
         self._note_writer(name)
 
     def _note_writer(self, name: str) -> None:
-        _, is_behind = self._position()
-        kind: saved_files.Kind = "stale" if is_behind else "main" if self._leads() else "other"
+        """A main worker that is behind may have chosen its best model, and never save another. Only its initial weights are stale."""
+        board, (_, is_behind) = self._board(), self._position()
+        kind: saved_files.Kind
+        if board and board.is_main:
+            kind = "stale" if is_behind and not self._is_trained() else "main"
+        else:
+            kind = "stale" if is_behind else "other"
         saved_files.note_written(self._settings, name, kind)
 
     @contextlib.contextmanager

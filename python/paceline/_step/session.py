@@ -619,4 +619,8 @@ def current() -> Session:
 
 def share_files(settings: Settings) -> None:
     """Lets all workers call `torch.save` with one path."""
-    files.SharedFiles(settings, saving.board, lambda: (current().moment, current().cursor.is_behind)).install()
+
+    def is_trained() -> bool:
+        return current().has_joined and bool(current().replica.trained_sample())
+
+    files.SharedFiles(settings, saving.board, lambda: (current().moment, current().cursor.is_behind), is_trained).install()
