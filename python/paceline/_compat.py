@@ -361,6 +361,14 @@ def gloo_group(store: Any, rank: int, size: int, address: str | None, timeout: d
     return gloo(store, rank, size, options)
 
 
+def non_blocking_nccl_options(timeout: datetime.timedelta) -> object:
+    """Returns the options of a group whose calls of NCCL raise an error after the timeout. A blocking call would wait for ever."""
+    options = torch.distributed.ProcessGroupNCCL.Options()
+    options.config.blocking = 0
+    options._timeout = timeout
+    return options
+
+
 def abort_group(backend: Any) -> None:
     """Ends the kernels of a device's backend that wait for a peer. PyTorch 2.6 has made this public."""
     (getattr(backend, "abort", None) or backend._shutdown)()

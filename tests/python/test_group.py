@@ -1,5 +1,6 @@
 """NCCL needs GPUs, so a stand-in plays its part."""
 
+import datetime
 import os
 import queue
 import threading
@@ -69,6 +70,23 @@ def test_a_group_has_the_default_class_and_mode_of_its_pytorch(monkeypatch, vers
     assert news.get(timeout=DEADLINE) and group.backend is classes[expected].return_value
     assert "TORCH_NCCL_USE_COMM_NONBLOCKING" not in os.environ
     group.close()
+
+
+@pytest.mark.parametrize("variables", [{}, {"TORCH_DIST_USE_NCCL2": "0"}])
+def test_a_group_that_connects_in_its_constructor_has_a_deadline(monkeypatch, variables):
+    """PyTorch 2.16 has only this class. A blocking communicator would ignore the timeout."""
+    nccl2, news = mock.Mock(), queue.Queue()
+    for name in ("ProcessGroupNCCL", "ProcessGroupNCCL2"):
+        monkeypatch.setattr(torch.distributed, name, nccl2, raising=False)
+    monkeypatch.setattr(torch, "__version__", type(torch.__version__)("2.16.0"))
+    monkeypatch.setattr(os, "environ", os.environ | variables)
+    invitation = Invitation(1, 0, 1, "NCCL", True)
+    group = Group(invitation, torch.device("cpu"), lambda: invitation, print, lambda: news.put("formed"), news.put)
+    assert news.get(timeout=DEADLINE) == "formed"
+    group.close()
+    options = nccl2.call_args.args[3]
+    assert (options.config.blocking, options._timeout) == (0, datetime.timedelta(seconds=30))
+    nccl2.return_value.set_timeout.assert_called_once_with(datetime.timedelta(minutes=10))
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ _distributed: Any = torch.distributed  # Its classes depend on the build.
 _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
 _NCCL2_SINCE = "2.15.0.dev0"  # First version of PyTorch whose default is ProcessGroupNCCL2.
 _TIMEOUT = datetime.timedelta(minutes=10)  # Time until a dead group is freed. The coordinator enforces the deadlines of a step.
+_CONNECT_TIMEOUT = datetime.timedelta(seconds=30)  # The coordinator gives up a forming group after the same time.
 _DIAL_SECONDS = 3
 _POLL_SECONDS = 0.002
 _ABORT_SECONDS = 30  # A thread that returns from an abort while Python exits would crash the process.
@@ -68,10 +69,22 @@ def _device_backend(own: Invitation, store: Any, device: torch.device) -> Any:
 
     That function and `new_group` need the process's default group. It belongs to the script, whose samplers and frameworks read its size.
     """
-    prefers_nccl2 = torch.__version__ >= _NCCL2_SINCE and os.environ.get("TORCH_DIST_USE_NCCL2") != "0"
-    if own.backend == "NCCL" and prefers_nccl2 and (nccl2 := getattr(_distributed, "ProcessGroupNCCL2", None)):
-        return nccl2(store, own.rank, own.size, _distributed.ProcessGroupNCCL.Options(), device)
-    return getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
+    if own.backend != "NCCL" or not _uses_nccl2():
+        return getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
+    # This class connects in its constructor, so `Group._abort` has no object yet. `lazy_init` would not help, because `abort` sees only
+    # a communicator that has connected. But PyTorch aborts a non-blocking communicator itself, if it has not connected in time.
+    options = _compat.non_blocking_nccl_options(_CONNECT_TIMEOUT)
+    backend = _distributed.ProcessGroupNCCL2(store, own.rank, own.size, options, device)
+    backend.set_timeout(_TIMEOUT)
+    return backend
+
+
+def _uses_nccl2() -> bool:
+    nccl2 = getattr(_distributed, "ProcessGroupNCCL2", None)
+    if nccl2 is None or torch.__version__ < _NCCL2_SINCE:
+        return False
+    is_only_class = _distributed.ProcessGroupNCCL is nccl2  # PyTorch 2.16 has removed the old class.
+    return is_only_class or os.environ.get("TORCH_DIST_USE_NCCL2") != "0"
 
 
 def _configure_nccl(own: Invitation) -> None:
