@@ -11,6 +11,7 @@ import ctypes
 import dataclasses
 import datetime
 import functools
+import multiprocessing.forkserver
 import sys
 import traceback
 import types
@@ -133,6 +134,10 @@ class OperatorMode(TorchDispatchMode):
         mode: Any = type(self)
         for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
             _pass_through(operator, mode)
+        # PyTorch wraps the class's `__torch_dispatch__` to hide it from its compiler. The first call would import that compiler, which
+        # takes seconds in a loader's new process.
+        if "torch._dynamo" not in sys.modules:
+            vars(self)["__torch_dispatch__"] = self._dispatch
 
     @classmethod
     def is_infra_mode(cls) -> bool:
@@ -143,7 +148,7 @@ class OperatorMode(TorchDispatchMode):
         """Returns the operator's result. `run` computes it, and takes new values for those arguments that the caller has given."""
         raise NotImplementedError
 
-    def __torch_dispatch__(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
+    def _dispatch(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
         if not self._selects(operator):
             return operator(*args, **kwargs)
@@ -153,6 +158,8 @@ class OperatorMode(TorchDispatchMode):
             return operator(*map(new.get, defaults, args), **{name: new.get(name, value) for name, value in kwargs.items()})
 
         return self.call(operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run)
+
+    __torch_dispatch__ = _dispatch
 
 
 @functools.cache
@@ -295,6 +302,13 @@ def draw_seeds_on_cpu(loader: DataLoader[Any]) -> None:
                 return usual(own)
 
         _patches.LOADER.override(loader, "_get_iterator", get_iterator)
+
+
+def preload_in_fork_server(module: str) -> None:
+    """Adds to the modules that Python's fork server imports when it starts. The public function would replace the script's own list."""
+    modules: list[str] = vars(multiprocessing.forkserver)["_forkserver"]._preload_modules
+    if module not in modules:
+        multiprocessing.set_forkserver_preload([*modules, module])
 
 
 @dataclasses.dataclass

@@ -1,6 +1,7 @@
 """Samplers and prefetchers of other people's programs train in a run what they train alone."""
 
 import itertools
+import multiprocessing
 import queue
 import threading
 import types
@@ -11,6 +12,7 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Effect
+from paceline._data.draws import call_alike
 from paceline._data.order import Order
 from paceline._data.prefetcher import is_prefetcher
 from paceline._data.reader import Reader
@@ -219,6 +221,20 @@ def test_a_reader_that_skips_batches_loads_none_twice():
         for place, index in enumerate(own, 1):
             assert reader.read([index], ([later] for later in [*own[place:], *range(following, 12)])) == [index]
     assert loads.max() == 1
+
+
+def test_the_processes_of_an_audit_import_nothing_large_under_forkserver():
+    def prepare(session):
+        session.add(torch.nn.Linear(1, 1))
+        session.use_loader(DataLoader(range(8), num_workers=1, multiprocessing_context="forkserver"))
+
+    multiprocessing.set_forkserver_preload(["colorsys"])  # The script's own choice stays.
+    FakeRun(lambda _: [1]).train(prepare, 1)
+    modules = ["set(__import__('sys').modules)"]
+    with multiprocessing.get_context("forkserver").Pool(1) as pool:
+        assert {"colorsys", "torch"} <= pool.apply(eval, modules)
+        assert pool.apply(call_alike, [torch.rand, 1]) == 0.125
+        assert "torch._dynamo" not in pool.apply(eval, modules)
 
 
 def test_the_run_says_that_it_has_not_followed_set_epoch():

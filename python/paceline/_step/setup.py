@@ -9,6 +9,7 @@ from typing import Any, Literal
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
+from paceline import _compat
 from paceline._agreement import origin
 from paceline._agreement.batching import Batching, ask_run
 from paceline._agreement.samples import UNSEEDED
@@ -132,6 +133,9 @@ class Setup:
         return self.order.any_batch(epoch) if self.order else None
 
     def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
+        if loader.num_workers:
+            # Audits start processes of their own. Under forkserver, each one would spend seconds on importing PyTorch.
+            _compat.preload_in_fork_server("torch")
         if is_stream(loader):
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
