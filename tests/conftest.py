@@ -11,6 +11,7 @@ import gzip
 import hashlib
 import importlib.metadata
 import json
+import multiprocessing
 import os
 import pathlib
 import re
@@ -41,6 +42,8 @@ ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 # Several tests run at once, so none of them gets a pool of threads.
 os.environ["OMP_NUM_THREADS"] = "1"
+# Many tests give a loader a local class or function. Python 3.14 would start its processes with forkserver, which pickles them.
+multiprocessing.set_start_method("fork", force=True)
 
 CONFIG = """
 [model]

@@ -38,7 +38,7 @@ jobs:
         include:  # PyTorch "2" is the newest 2.x.
           - {arch: x86_64, runner: ubuntu-22.04, python: "3.10", torch: "2.4"}
           - {arch: x86_64, runner: ubuntu-24.04, python: "3.13", torch: "2.8"}
-          - {arch: x86_64, runner: ubuntu-24.04, python: "3.13", torch: "2"}
+          - {arch: x86_64, runner: ubuntu-24.04, python: "3.14", torch: "2"}
           - {arch: aarch64, runner: ubuntu-24.04-arm, python: "3.12", torch: "2"}
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20

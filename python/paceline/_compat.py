@@ -233,7 +233,8 @@ def watch_cross_entropy(callback: Callable[..., None]) -> None:
 
     for name in ("cross_entropy_loss", "nll_loss_nd"):
         _patches.LOSSES.replace(torch._C._nn, name, wrapper := wrap(getattr(torch._C._nn, name)))
-        torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
+        if hasattr(torch.jit, "script"):  # PyTorch 2.16 has removed TorchScript's compiler.
+            torch.jit._builtins._register_builtin(wrapper, f"aten::{name}")
 
 
 def unwrap(model: torch.nn.Module) -> torch.nn.Module:

@@ -124,7 +124,8 @@ def test_the_scripts_own_weight_wins(monkeypatch):
 def test_a_compiled_loss_stays_one_graph_and_keeps_its_batches_whole():
     run, _ = run_of(loss=torch.compile(weighted, backend="aot_eager", fullgraph=True, dynamic=True), shares=(5, 3), drop_last=True)
     assert WHOLE in run.findings
-    assert torch.jit.script(nn.CrossEntropyLoss())(X, Y) == cross_entropy(X, Y)
+    if hasattr(torch.jit, "script"):
+        assert torch.jit.script(nn.CrossEntropyLoss())(X, Y) == cross_entropy(X, Y)
 
 
 class Augmented(TensorDataset):

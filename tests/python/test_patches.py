@@ -12,6 +12,7 @@ from conftest import BUILD, DEADLINE, ROOT
 from paceline import InvalidArgument, _attach, _patches
 from paceline._adapters.unattached import UnattachedWatch
 from paceline._base.environment import Settings
+from paceline._base.versions import NEWEST_TORCH
 
 SEEDS = """
 import os, pickle, random, subprocess, sys, numpy.random
@@ -50,7 +51,8 @@ def test_a_patch_takes_only_its_names_and_can_be_undone():
 
 def test_the_tested_versions_are_those_of_the_tests():
     pins = dict(re.findall(r'"(\w+)==(\d+\.\d+)', (ROOT / "pyproject.toml").read_text()))
-    assert all(tested.endswith(pins[package]) for package, tested in _patches.TESTED.items() if package != "python")
+    assert all(pins[package] in tested.split(", ") for package, tested in _patches.TESTED.items() if package != "python")
+    assert _patches.TESTED["torch"].endswith(NEWEST_TORCH)
 
 
 @pytest.mark.full

@@ -16,6 +16,8 @@ SUPPORTED = {
     "lightning": ("2.5", "2.7"),
     "pytorch_lightning": ("2.5", "2.7"),
 }
+# PyTorch has no limit, because users need the build that fits their GPUs. A newer one only gets a note.
+NEWEST_TORCH = "2.16"
 
 _LIGHTNING_NEEDS = [
     "loops._FitLoop.on_advance_start",
@@ -64,6 +66,14 @@ def require(package: str) -> None:
         except (AttributeError, ImportError):
             raise InvalidArgument(f"Paceline does not work with {found}, which lacks {name}", fix) from None
     untested[package] = f"Paceline is not tested with {found}, so the result is unchecked. For a tested version, {fix}"
+
+
+def torch_note() -> str:
+    """Returns a message if PyTorch is newer than all tested versions, or else an empty text."""
+    found = importlib.import_module("torch").__version__
+    if _release(found) <= _release(NEWEST_TORCH):
+        return ""
+    return f"Paceline is not tested with PyTorch {found}. If the run fails, try PyTorch {NEWEST_TORCH}"
 
 
 def is_before(package: str, version: str) -> bool:

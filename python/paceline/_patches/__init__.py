@@ -13,8 +13,8 @@ from typing import Any
 Undo = Callable[[], None]
 
 TESTED = {
-    "python": "3.10, 3.11",
-    "torch": "2.4, 2.13",
+    "python": "3.10, 3.11, 3.14",
+    "torch": "2.4, 2.13, 2.16",
     "transformers": "4.51, 5.27",
     "accelerate": "1.6, 1.16",
     "lightning": "2.5, 2.6",

@@ -74,6 +74,8 @@ class Membership:
             backend.report(Effect.UNCHECKED, "own_checkpoint", warning)
         for package, text in versions.untested.items():
             report_unchecked(backend, f"version_{package}", text)
+        if note := versions.torch_note():
+            backend.report(Effect.NOTE, "newer_torch", note)
         samples = setup.division.batch_size * setup.division.accumulation
         torchrun.report_batch(backend, samples)
         gpu_notes.report(backend, setup.settings, samples)
