@@ -22,6 +22,7 @@ def parse_arguments():
     parser.add_argument("seeds", nargs="*", type=parse_seeds, help="such as 7 or 200-300 (default: the seeds that cover all pairs)")
     parser.add_argument("--print", action="store_true", help="print the scripts, and run nothing")
     parser.add_argument("--cold", action="store_true", help="start each script in a new Python, and not in a fork")
+    parser.add_argument("--force-sharing", action="store_true", help="share each step as CI does, and do not ask the planner")
     parser.add_argument("--jobs", type=int, default=2, help="cases that run at once (default: 2)")
     parser.add_argument("--step-seconds", type=float, default=0.4, help="imitated time of a step; a busy machine needs more than 0.4")
     parser.add_argument("--folder", type=pathlib.Path, default=runner.BUILD / "differential", help="place for the files of each seed")
@@ -37,7 +38,7 @@ def passes(case, arguments, pythons):
     shutil.rmtree(folder, ignore_errors=True)
     python = sys.executable if arguments.cold else pythons.program_for(case)
     alone = runner.run_alone(case, folder / "alone", python)
-    shared = runner.run_shared(case, folder / "shared", python, arguments.step_seconds)
+    shared = runner.run_shared(case, folder / "shared", python, arguments.step_seconds, arguments.force_sharing)
     problems = oracle.errors(case, alone, shared) or oracle.shortfalls(case, shared)
     lines = [f"{'FAILED' if problems else 'passed'} {case}"]
     if shared.summary:

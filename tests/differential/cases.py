@@ -19,7 +19,7 @@ CHOICES = {
     "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
     "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
     "saving": ["at_end", "by_epoch", "best", "open_file"],
-    "day": ["calm", "stall", "stall_main", "kill", "kill_main", "resume", "resume_new_code", "resume_new_rate"],
+    "day": ["calm", "stall", "stall_main", "kill", "kill_main", "resume", "resume_new_code", "resume_new_rate", "resume_stall"],
     "moment": ["in_epoch", "after_epoch"],
     "fleet": ["equal", "slow_main", "three"],
 }
@@ -31,13 +31,19 @@ STEP_SAMPLES = 24
 EPOCH_STEPS = 8
 SLOWNESS = {"equal": [1, 1], "slow_main": [1.5, 1], "three": [1, 1, 1.5]}
 
-_TEMPLATES = jinja2.Environment(
+TEMPLATES = jinja2.Environment(
     loader=jinja2.FileSystemLoader(pathlib.Path(__file__).with_name("templates")),
     trim_blocks=True,
     lstrip_blocks=True,
     keep_trailing_newline=True,
     undefined=jinja2.StrictUndefined,
 )
+
+
+@dataclasses.dataclass(frozen=True)
+class Fault:
+    kind: str  # calm, stall, kill or stop
+    step: int  # Number of steps before the fault.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -96,7 +102,7 @@ class Case:
         """
         replays_slowly = self.accumulation == 2 and self.loss in ("class_weights", "ignored_labels")
         needs_main = self.moment != "in_epoch" or replays_slowly
-        return self.is_healthy and (self.day == "stall" or (self.day == "stall_main" and not needs_main))
+        return self.is_healthy and (self.day in ("stall", "resume_stall") or (self.day == "stall_main" and not needs_main))
 
     @property
     def draws_order_globally(self):
@@ -112,12 +118,20 @@ class Case:
         """Rank of the worker that has the fault. With a hazard the others may sit out, so it is the fastest one."""
         if not self.is_healthy:
             return SLOWNESS[self.fleet].index(1)
-        return int(self.day in ("stall", "kill"))
+        return int(self.day in ("stall", "resume_stall", "kill"))
 
     @property
     def fault_step(self):
         """Number of steps before the fault."""
         return 2 * EPOCH_STEPS if self.moment == "after_epoch" else EPOCH_STEPS + 1 + self.seed % 5
+
+    @property
+    def faults(self):
+        """The fault of each command. A resume has two commands."""
+        if not self.resumes:
+            return [Fault(self.day.removesuffix("_main"), self.fault_step)]
+        second = Fault("stall", self.fault_step + 4) if self.day == "resume_stall" else Fault("calm", 0)
+        return [Fault("stop", self.fault_step), second]
 
     def first_script(self):
         """Returns the script before its edit. For a new rate, it has had twice the rate and one epoch less."""
@@ -126,7 +140,7 @@ class Case:
         return self.script() + ("unused = 1\n" if self.day == "resume_new_code" else "")
 
     def script(self, epochs=4, boost=1):
-        template = _TEMPLATES.get_template(f"{'own_loop' if self.has_own_loop else self.loop}.py.jinja")
+        template = TEMPLATES.get_template(f"{'own_loop' if self.has_own_loop else self.loop}.py.jinja")
         return template.render(vars(self), case=self, epochs=epochs, boost=boost, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS)
 
 

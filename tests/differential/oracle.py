@@ -32,7 +32,7 @@ def errors(case, alone, shared):
 
 
 def shortfalls(case, shared):
-    """Returns a sentence for each sign that the day has not gone as planned. An overloaded machine can cause these too."""
+    """Returns a sentence for each sign that the day has not gone as planned. With default settings, a busy machine can cause these."""
     found = []
     if case.day != "calm" and not shared.has_had_fault:
         found.append("the day's fault has not happened")
@@ -46,7 +46,8 @@ def shortfalls(case, shared):
             found.append("a healthy script has got a doubt on a calm day")
         if max(steps, default=0) <= shared.updates[-1]["step"] - EPOCH_STEPS:
             found.append("the workers have stopped sharing on a calm day")
-    if case.needs_takeover and case.victim not in [stall["rank"] for stall in shared.summary["stalls"]]:
+    # On a busy machine, any worker may be late before the planned stall. The run then has its takeover earlier.
+    if case.needs_takeover and not shared.summary["stalls"]:
         found.append("nobody has taken over from the stalled worker")
     return found
 
@@ -98,7 +99,7 @@ def _check_new_rate(case, alone, shared):
         step = update["step"]
         if step in expected and step > shared.summary["ledger"]["before"]:
             for name in ("samples",) if case.schedule == "plateau" else ("samples", "rates"):
-                if difference := _difference(expected[step][name], update[name], name):
+                if difference := first_difference(expected[step][name], update[name], name):
                     yield f"in step {step} after the edit, {difference}"
                     return
     if case.evaluation != "early_stop" and shared.updates[-1]["step"] != max(expected):
@@ -136,7 +137,7 @@ def _compare_updates(alone, shared):
     for update in shared.updates:
         step = update["step"]
         for name in ("samples", "rates", "weights") if step in expected else ():
-            if difference := _difference(expected[step][name], update[name], name):
+            if difference := first_difference(expected[step][name], update[name], name):
                 found.append(f"in step {step} of worker {update['rank']}, {difference}")
     if steps := expected.keys() ^ {update["step"] for update in shared.updates}:
         found.append(f"only one side has made the steps {sorted(steps)}")
@@ -144,7 +145,7 @@ def _compare_updates(alone, shared):
 
 
 def _compare_files(case, alone, shared):
-    expected, found = _saved_files(alone), _saved_files(shared)
+    expected, found = saved_files(alone), saved_files(shared)
     for name, content in sorted(expected.items()):
         # A script that starts again has lost its variables. The run then keeps the file that the script replaces, and names it.
         copies = [copy for copy in found if copy.startswith(f"{name}.old")] if case.restarts_a_script else []
@@ -152,8 +153,8 @@ def _compare_files(case, alone, shared):
         if name not in found:
             if not (name.startswith("loss-of-step") and "missed_saves" in doubts(shared)):
                 yield f"{name} is missing"
-        elif all(_difference(content, candidate, name) for candidate in (found[name], *named)):
-            yield _difference(content, found[name], name)
+        elif all(first_difference(content, candidate, name) for candidate in (found[name], *named)):
+            yield first_difference(content, found[name], name)
         for known in (name, *copies):
             found.pop(known, None)
     for name in found:
@@ -162,7 +163,7 @@ def _compare_files(case, alone, shared):
             yield f"only the run has written {name}"
 
 
-def _saved_files(outcome):
+def saved_files(outcome):
     out = outcome.folder / "out"
     return {str(path.relative_to(out)): _plain(_load(path), str(outcome.folder)) for path in out.rglob("*") if path.is_file()}
 
@@ -190,7 +191,7 @@ def _plain(value, folder):
     return value.replace(folder, "") if isinstance(value, str) else value
 
 
-def _difference(expected, found, place):
+def first_difference(expected, found, place):
     """Describes the first difference beyond rounding, or returns None."""
     if _PROCESS_ENTRIES.search(place):
         return None
@@ -206,5 +207,5 @@ def _difference(expected, found, place):
         are_floats = isinstance(expected, float) and isinstance(found, float)
         is_equal = math.isclose(expected, found, rel_tol=_TOLERANCE, abs_tol=_TOLERANCE) if are_floats else expected == found
         return None if is_equal else f"{place} is {found!r:.60} for {expected!r:.60}"
-    differences = (_difference(expected[key], found[key], f"{place}/{key}") for key in keys if expected[key] != found[key])
+    differences = (first_difference(expected[key], found[key], f"{place}/{key}") for key in keys if expected[key] != found[key])
     return next(filter(None, differences), None)

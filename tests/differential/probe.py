@@ -3,6 +3,7 @@
 If the folder has a `day.json`, the probe also imitates slow machines, and causes the day's fault.
 """
 
+import contextlib
 import json
 import os
 import pathlib
@@ -45,9 +46,7 @@ class Recorder:
             "environment": dict(os.environ),
         }
         self._own_samples.clear()
-        draft = pathlib.Path(f"updates/{step}-{os.getpid()}-{time.monotonic_ns()}")
-        draft.write_text(json.dumps(record))
-        draft.rename(draft.with_suffix(".json"))
+        _write(record)
 
 
 class Day:
@@ -66,7 +65,7 @@ class Day:
 
     def before_forward(self, tracer, inputs):
         plan = self._plan
-        if self.rank == plan["victim"] and self._steps() >= plan["fault_step"] and not os.path.exists("fault"):
+        if self.rank == plan["victim"] and self._steps() >= plan["fault_step"] and not os.path.exists(f"fault-{plan['fault']}"):
             self._cause_fault(plan["fault"], tracer.training)
         if tracer.training:
             time.sleep(plan["sample_seconds"][self.rank] * len(inputs[0]))
@@ -74,14 +73,14 @@ class Day:
     def _cause_fault(self, fault, is_training):
         if fault == "calm" or (fault == "stall" and not is_training):
             return
-        pathlib.Path("fault").touch()
+        pathlib.Path(f"fault-{fault}").touch()
         if fault == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
         elif fault == "stall":
             later_updates = f"{self._steps() + (2 if self.rank else 1)}-*"  # After any step, the run may wait for the main worker.
             _wait_until(lambda: any(pathlib.Path("updates").glob(later_updates)), self._plan["stall_seconds"])
         else:
-            os.kill(int(pathlib.Path("pid").read_text()), signal.SIGINT)
+            _press_ctrl_c()
             _wait_until(lambda: self._status()["phase"] != "training", _DEADLINE)
 
 
@@ -96,6 +95,45 @@ def watch(net, optimizer):
     recorder = Recorder(net, rank)
     net.tracer.register_forward_pre_hook(recorder.before_forward)
     optimizer.register_step_post_hook(recorder.after_update)
+
+
+def watch_policy(net, optimizer, read_state=dict):
+    """Records each batch. Under a policy only the servers make updates, so the step comes from Paceline."""
+    import paceline
+
+    os.makedirs("updates", exist_ok=True)
+    is_shared = os.path.exists("day.json")
+    day = json.loads(pathlib.Path("day.json").read_text()) if is_shared else {"command": 0, "stop_step": None}
+
+    def before_forward(*_):
+        record = {
+            "step": paceline.steps(),
+            "rank": paceline.rank(),
+            "command": day["command"],
+            "time": time.monotonic(),
+            "rate": optimizer.param_groups[0]["lr"],
+        }
+        _write(record | read_state())
+        if is_shared:  # No worker completes its first batch before the other one has a batch too.
+            pathlib.Path(f"ready-{day['command']}-{paceline.rank()}").touch()
+            _wait_until(lambda: all(os.path.exists(f"ready-{day['command']}-{rank}") for rank in (0, 1)), _DEADLINE)
+        if day["stop_step"] and paceline.steps() >= day["stop_step"]:  # Each worker waits here, so none can end the training first.
+            with contextlib.suppress(FileExistsError):  # A second Ctrl+C would not wait for the checkpoint.
+                pathlib.Path("fault-stop").touch(exist_ok=False)
+                _press_ctrl_c()
+            _wait_until(lambda: paceline.status()["phase"] != "training", _DEADLINE)
+
+    net.tracer.register_forward_pre_hook(before_forward)
+
+
+def _write(record):
+    draft = pathlib.Path(f"updates/{record['step']}-{os.getpid()}-{time.monotonic_ns()}")
+    draft.write_text(json.dumps(record))
+    draft.rename(draft.with_suffix(".json"))
+
+
+def _press_ctrl_c():
+    os.kill(int(pathlib.Path("pid").read_text()), signal.SIGINT)
 
 
 def _steps_of(net, optimizer):

@@ -1,4 +1,4 @@
-"""Runs a case's script under plain Python, and under `paceline run` with default settings."""
+"""Runs a case's script under plain Python, and under `paceline run`."""
 
 import contextlib
 import dataclasses
@@ -13,7 +13,7 @@ import sys
 import tempfile
 import threading
 
-from conftest import BUILD, DEADLINE, PACELINE
+from conftest import BUILD, DEADLINE, FORCE_SHARING, PACELINE
 
 from differential.cases import SLOWNESS, STEP_SAMPLES
 
@@ -75,7 +75,8 @@ class Outcome:
 
     @property
     def has_had_fault(self):
-        return (self.folder / "fault").exists()
+        """Whether the probe has caused the fault of the first command."""
+        return any(self.folder.glob("fault-*"))
 
     @classmethod
     def read(cls, folder, exit_codes):
@@ -87,42 +88,56 @@ class Outcome:
 
 
 def run_alone(case, folder, python):
-    _write_script(case.script(), folder)
-    code = _execute([python, "train.py"], folder, _TORCHRUN if case.loop == "torchrun" else {})
+    write_script(case.script(), folder)
+    code = execute([python, "train.py"], folder, _TORCHRUN if case.loop == "torchrun" else {})
     return Outcome.read(folder, [code])
 
 
-def run_shared(case, folder, python, step_seconds):
-    """A step sleeps for `step_seconds` on the fastest worker. Otherwise sharing would not pay, and the run would use one worker."""
-    _write_script(case.first_script(), folder)
-    plan = {
-        "stall_seconds": 40 if case.needs_takeover else 3,  # A takeover ends the stall sooner.
-        "sample_seconds": [slowness * step_seconds / STEP_SAMPLES for slowness in SLOWNESS[case.fleet]],
-        "fault": case.day.removesuffix("_main"),
-        "fault_step": case.fault_step,
-        "victim": case.victim,
-    }
-    (folder / "day.json").write_text(json.dumps(plan))
-    command = [PACELINE, "run", "-np", str(len(SLOWNESS[case.fleet]))]
-    if case.loop == "torchrun":
-        command.append("--torchrun-env")
-    variables = {"PACELINE_PYTHON": str(python)}
-    codes = [_execute([*command, "train.py"], folder, variables)]
-    if case.resumes and (folder / "fault").exists():
-        (folder / "train.py").write_text(case.script())
-        for path in folder.glob("ready-*"):
-            path.unlink()
-        codes.append(_execute([*command, "--resume", "latest", "train.py"], folder, variables))
+def run_shared(case, folder, python, step_seconds, forces_sharing):
+    """A step sleeps for `step_seconds` on the fastest worker.
+
+    With default settings, that makes sharing pay. With `forces_sharing`, all workers share each step however long it takes, and only
+    a command with a stall may go on without a late worker.
+    """
+    write_script(case.first_script(), folder)
+    codes = []
+    for fault in case.faults:
+        command = [PACELINE, "run", "-np", str(len(SLOWNESS[case.fleet]))]
+        if case.loop == "torchrun":
+            command.append("--torchrun-env")
+        if forces_sharing:
+            command += [*FORCE_SHARING, "--set", f"sync.take_over={json.dumps(fault.kind == 'stall')}"]
+        if codes:
+            if not (folder / "fault-stop").exists():
+                break
+            (folder / "train.py").write_text(case.script())
+            command += ["--resume", "latest"]
+        _plan_day(case, fault, folder, step_seconds)
+        codes.append(execute([*command, "train.py"], folder, {"PACELINE_PYTHON": str(python)}))
     return Outcome.read(folder, codes)
 
 
-def _write_script(script, folder):
+def _plan_day(case, fault, folder, step_seconds):
+    """Tells the probe what to do in the next command."""
+    plan = {
+        "stall_seconds": 40 if case.needs_takeover else 3,  # A takeover ends the stall sooner.
+        "sample_seconds": [slowness * step_seconds / STEP_SAMPLES for slowness in SLOWNESS[case.fleet]],
+        "fault": fault.kind,
+        "fault_step": fault.step,
+        "victim": case.victim,
+    }
+    (folder / "day.json").write_text(json.dumps(plan))
+    for path in folder.glob("ready-*"):
+        path.unlink()
+
+
+def write_script(script, folder):
     folder.mkdir(parents=True)
     (folder / "train.py").write_text(script)
     shutil.copy(_HERE / "probe.py", folder)
 
 
-def _execute(command, folder, variables):
+def execute(command, folder, variables):
     """Returns the exit code, or None if the command hangs."""
     command = ["env", "--default-signal=INT", *command]  # A shell's background job would ignore Ctrl+C.
     with (folder / "output.txt").open("a") as log:

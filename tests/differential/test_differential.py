@@ -5,12 +5,13 @@ import itertools
 
 import pytest
 
-from differential import cases, oracle, runner
+from differential import cases, oracle, policies, runner
 from differential.cases import Case
+from differential.policies import PolicyCase
 
 pytestmark = pytest.mark.full
 
-STEP_SECONDS = 1.0  # Long steps cost no CPU time, and let sharing pay on a busy machine.
+STEP_SECONDS = 0.1  # The fleets with a slow worker need a time, so that their shares differ.
 EARLY_STOP = {"evaluation": "early_stop", "saving": "best"}
 OWN_STATE = {"sampler": "stream", "collation": "persistent_process", "average": "with_counter"}
 CASES = [
@@ -21,27 +22,43 @@ CASES = [
     Case(12, "trainer", **EARLY_STOP, collation="masked", loss="ignored_labels", day="resume"),  # It stops at a step with a log.
     Case(6, "lightning", **OWN_STATE, accumulation=2, callbacks="swa", evaluation="early_stop", saving="by_epoch", day="resume"),
     Case(7, "declared", sampler="stream", collation="loader_process", schedule="one_cycle", evaluation="by_epoch", day="kill"),
-    Case(8, "torchrun", sampler="distributed", loss="class_weights", saving="by_epoch", day="stall"),
+    Case(8, "torchrun", sampler="distributed", loss="class_weights", saving="by_epoch", day="resume_stall"),
     Case(9, "declared", optimizer="groups", schedule="one_cycle", day="resume_new_rate"),
+]
+POLICY_CASES = [
+    PolicyCase("declared", "bsp"),
+    PolicyCase("declared", "elastic_bsp"),
+    PolicyCase("accelerate", "bsp"),
+    PolicyCase("counted", "elastic_bsp"),
 ]
 
 
-def test_generated_scripts_give_the_results_of_plain_python(tmp_path):
-    """One test runs all cases, so that it imports each framework once."""
-
-    def judge(case):
-        folder, python = tmp_path / str(case.seed), pythons.program_for(case)
+def problems_of(case, folder, python):
+    """Runs both sides of a case. Returns what is wrong, followed by the run's output and the script."""
+    if isinstance(case, PolicyCase):
+        alone = policies.run_alone(case, folder / "alone", python)
+        shared = policies.run_shared(case, folder / "shared", python)
+        problems = policies.errors(case, alone, shared)
+    else:
         alone = runner.run_alone(case, folder / "alone", python)
-        shared = runner.run_shared(case, folder / "shared", python, STEP_SECONDS)
-        errors = oracle.errors(case, alone, shared)
-        assert not errors, "\n".join([str(case), *errors, shared.output, case.script()])
-        return oracle.shortfalls(case, shared)
+        shared = runner.run_shared(case, folder / "shared", python, STEP_SECONDS, forces_sharing=True)
+        problems = oracle.errors(case, alone, shared) or oracle.shortfalls(case, shared)
+    return "\n".join([str(case), *problems, shared.output, case.script()]) if problems else ""
 
+
+@pytest.fixture(scope="module")
+def futures(request, tmp_path_factory):
+    """Starts all selected cases, three at once. So it imports each framework only once."""
+    selected = [item.callspec.params["case"] for item in request.session.items if request.fixturename in item.fixturenames]
     with runner.WarmPythons() as pythons, concurrent.futures.ThreadPoolExecutor(3) as pool:
-        shortfalls = list(pool.map(judge, CASES))
-    print(shortfalls)
-    # A busy machine may spoil the plan for some days. A run that never shares a step would spoil all of them.
-    assert shortfalls.count([]) >= 2
+        yield {case: pool.submit(problems_of, case, tmp_path_factory.mktemp("case"), pythons.program_for(case)) for case in selected}
+
+
+@pytest.mark.xdist_group("differential")
+@pytest.mark.parametrize("case", [*CASES, *POLICY_CASES], ids=lambda case: f"{case.loop}-{getattr(case, 'day', None) or case.policy}")
+def test_a_case_shares_steps_meets_its_fault_and_agrees_with_plain_python(futures, case):
+    problems = futures[case].result()
+    assert not problems, problems
 
 
 @pytest.mark.parametrize("choices", [cases.CHOICES, cases.HEALTHY_CHOICES], ids=["all", "healthy"])
