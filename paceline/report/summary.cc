@@ -124,20 +124,23 @@ double script_seconds(const core::RunStats& stats) {
 }
 
 // Alone, the fastest machine would make all steps, and also validate and save. The main script
-// reports that side work, which counts at the fastest machine's speed.
+// reports that side work, which counts at the fastest machine's speed. The side work is an
+// estimate, so the sum of the workers' speeds limits the result.
 std::optional<double> script_speedup_of(const core::RunStats& stats) {
   std::optional<double> fastest_step;
   double side_steps = 0;
+  double steps_per_second = 0;  // of all workers together
   for (const core::WorkerStats& worker : stats.workers) {
     const double step = worker.timing.step_seconds;
     if (step == 0) continue;
     fastest_step = std::min(fastest_step.value_or(step), step);
+    steps_per_second += 1 / step;
     side_steps = std::max(side_steps, worker.timing.side_seconds / step);
   }
   const double seconds = script_seconds(stats);
   if (!fastest_step || seconds <= 0 || stats.samples.applied <= stats.samples.before) return {};
   const auto steps = static_cast<double>(stats.samples.applied - stats.samples.before);
-  return (steps + side_steps) * *fastest_step / seconds;
+  return std::min((steps + side_steps) / seconds, steps_per_second) * *fastest_step;
 }
 
 // Under a policy, this compares the times for the same samples. Stale gradients and fewer steps

@@ -217,6 +217,10 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
                    {.timing = {.step_seconds = 0.8}}};
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
             "at most 1.20 times as fast as the fastest machine alone");
+  stats.workers[0].timing.side_seconds = 14;
+  EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
+            "at most 1.50 times as fast as the fastest machine alone")
+      << "speeds of 1 and 1/2 allow no more";
 
   stats.lockstep = {
       .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};

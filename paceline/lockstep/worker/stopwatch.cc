@@ -97,10 +97,14 @@ protocol::Report::ScriptTimes Stopwatch::times(Time now) const {
     return static_cast<std::uint64_t>(from_seconds(std::clamp(seconds, 0.0, 1e9)).count());
   };
   const double fixed = whole_steps_ > 0 ? part_seconds_ - part_shares_ * whole_.value() : 0;
+  // A run that shares its steps has few whole ones, and an audit may have slowed them. A whole step
+  // takes no longer than its parts together, which the script has made far more often.
+  double whole = whole_.value();
+  if (!last_.is_whole && part_shares_ > 0) whole = std::min(whole, part_seconds_ / part_shares_);
   Lap open = lap_;
   open.seconds += to_seconds(now - since_.value_or(now));
   return {.whole_steps = whole_steps_,
-          .whole_nanoseconds = nanoseconds(whole_.value()),
+          .whole_nanoseconds = nanoseconds(whole),
           .warm_up_nanoseconds = nanoseconds(first_.excess),
           .side_nanoseconds = nanoseconds(side_seconds_),
           .fixed_nanoseconds = nanoseconds(fixed),

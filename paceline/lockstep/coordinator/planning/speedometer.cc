@@ -154,6 +154,12 @@ void Speedometer::publish() {
   times.start += std::max(0.0, start.seconds - share * (warm_up + start.steps * whole_));
   times.exchange += exchange_ + std::max(0.0, closing - scripts_[main_].new_side);
   times.script += (1 - share) * all.side() + (timed_ ? scripts_[*timed_].fixed : 0);
+  // No run beats the sum of its workers' speeds. If it seems to, the time alone is too long. That
+  // time rests on a few whole steps, but the speeds rest on all steps.
+  if (times.ideal > times.run) {
+    times.alone *= times.run / times.ideal;
+    times.ideal = times.run;
+  }
   metrics_.set_times(times, times.alone / times.run);
 }
 

@@ -117,6 +117,21 @@ TEST_F(TimedRun, ASlowWorkersWholeStepDoesNotRaiseTheClaim) {
   EXPECT_NEAR(times.alone, 2 * 0.2, 1e-6);
 }
 
+TEST_F(TimedRun, OneSlowWholeStepDoesNotCountForMoreThanItsParts) {
+  train(8, 0.9, 2);
+  train(4, 0.3, 8);
+  EXPECT_NEAR(times.alone, 10 * 0.6, 1e-6);
+}
+
+TEST_F(TimedRun, TheClaimIsAtMostTheSumOfTheSpeeds) {
+  workers[1].time = {0, 0.2};
+  train(8, 1, 2);
+  train(4, 1, 30);
+  stopwatch.count_saved(100);
+  train(4, 1);
+  EXPECT_NEAR(stats.lockstep->speedup.value(), 1.5, 1e-6);
+}
+
 TEST(Speedometer, ThePlannerTakesTheTimedWholeStep) {
   StepTimes times;
   times.enroll({0});
