@@ -40,6 +40,7 @@ namespace lockstep {
 //       no gradients.
 //  (15) The run is hardly slower than its main worker alone. Only a FleetCheck tests this.
 //  (16) See the RollbackChecker.
+//  (18) A long run is nearly as fast as the best fixed plan. Only check_long_fleet() tests this.
 Outcome run(const Setup& setup, const SimOptions& options = {});
 
 // Trains the learner's model, and checks only the promises about leaders.

@@ -9,6 +9,7 @@
 //   paceline-swarm --freezes --seeds 1-2000     freezes as many hosts as a gradient code tolerates
 //   paceline-swarm --rough --seeds 1-20000      runs exact steps with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times unequal hosts (lockstep/fleet.h)
+//   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
 //   paceline-swarm --hashes               prints the hash of each run's log, for refactorings
 //   paceline-swarm --saved FILE           runs such a file, or a folder of them
@@ -51,7 +52,8 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
     if (words[i] == "--verbose") {
       arguments.verbose = true;
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
-               words[i] == "--fleets" || words[i] == "--reboots" || words[i] == "--freezes") {
+               words[i] == "--fleets" || words[i] == "--long-fleets" || words[i] == "--reboots" ||
+               words[i] == "--freezes") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -106,9 +108,14 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
     return;
   }
   const SimOptions options{.keep_log = arguments.verbose || arguments.prints_hashes};
-  const bool is_fleet = arguments.kind == "--fleets" && saved.lockstep;
-  const SimResult result =
-      is_fleet ? sum.fleets.run(*saved.lockstep, options) : run(saved, options);
+  const auto check = [&]() -> SimResult {
+    if (arguments.kind == "--fleets" && saved.lockstep)
+      return sum.fleets.run(*saved.lockstep, options);
+    if (arguments.kind == "--long-fleets" && saved.lockstep)
+      return lockstep::check_long_fleet(*saved.lockstep, options);
+    return run(saved, options);
+  };
+  const SimResult result = check();
   if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
   sum.events += result.events;
   sum.forked += result.is_forked;
@@ -137,6 +144,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--reboots") return {.lockstep = lockstep::draw_reboots(seed)};
   if (arguments.kind == "--freezes") return {.ps = draw_freezes(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
+  if (arguments.kind == "--long-fleets") return {.lockstep = lockstep::draw_long_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
   if (arguments.kind == "--lockstep") return {.lockstep = lockstep::draw_setup(seed)};
   return {.ps = draw_scenario(seed)};
@@ -204,7 +212,8 @@ int main(int argc, char** argv) {
   if (!arguments) {
     std::fprintf(stderr,
                  "usage: paceline-swarm "
-                 "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--rough|--fleets] "
+                 "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--rough|--fleets|"
+                 "--long-fleets] "
                  "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }

@@ -27,18 +27,23 @@ class AuditSchedule {
   // Whether the audit near the end is due. It begins a few steps before `end`, so that it has time
   // to repeat readings. If the script does not name its last step, any epoch may be the last one.
   // Short epochs cannot all have an audit, but wherever the run ends, one lies in its last fifth.
+  // A costly audit would take the whole gain of a short run that way. It lies in the last half or
+  // the last `kCostlyGap` steps instead, whichever is less.
   bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end, Time now,
-                   bool may_need_controls) const {
+                   bool may_need_controls, bool is_costly) const {
     const std::uint64_t in_own_loop = may_need_controls ? kControlledSteps : kFewSteps;
     const std::uint64_t lead = script.auditing.can_add_dry_runs ? 3 : in_own_loop;
     if (step + lead < end || step_ + lead >= end) return false;
-    const bool wants_epoch = script.epoch_steps >= kLongEpoch || 5 * step_ <= 4 * end;
+    const std::uint64_t gap = std::max(end / 5, is_costly ? std::min(end / 2, kCostlyGap) : 0);
+    const bool wants_epoch = script.epoch_steps >= kLongEpoch || end >= step_ + gap;
     return script.last_step > 0 || (end >= step_ + kLeastGap && (wants_epoch || now >= next_));
   }
   // Returns about how many steps lie between two such audits if the last step is unknown.
-  static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step) {
+  static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step,
+                                     bool is_costly) {
     if (script.epoch_steps >= kLongEpoch) return script.epoch_steps;
-    return std::max({script.epoch_steps, kLeastGap, step / 4});
+    return std::max(
+        {script.epoch_steps, kLeastGap, step / 4, is_costly ? std::min(step, kCostlyGap) : 0});
   }
 
   void require(bool is_required) { is_required_ = is_required; }
@@ -68,6 +73,7 @@ class AuditSchedule {
   static constexpr std::uint64_t kFewSteps = 7;  // Steps that may follow the audit near an end.
   static constexpr std::uint64_t kControlledSteps = 10;  // Eight readings, and two steps to spare.
   static constexpr std::uint64_t kLeastGap = 10;         // steps
+  static constexpr std::uint64_t kCostlyGap = 100;       // steps
   static constexpr std::uint64_t kLongEpoch = 50;
 
   std::uint64_t step_ = 0;

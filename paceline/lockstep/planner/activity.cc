@@ -15,7 +15,6 @@ Activity next_activity(const Suggestion& suggestion, std::span<const Candidate> 
   if (needs.catch_up == Needs::CatchUp::Gradients && suggestion.plan.mode == protocol::Mode::Alone)
     return Activity::FeedJournal;
   if (needs_trial(suggestion.plan, candidates)) return Activity::Trial;
-  if (suggestion.source == Suggestion::Source::Budget) return Activity::SaveCredit;
   return Activity::Train;
 }
 

@@ -18,8 +18,7 @@ enum class Activity : std::uint8_t {
   Broadcast,        // One worker merges without a step, which brings its weights to joiners.
   FeedJournal,      // One worker trains, and sends its gradients for a straggler to replay.
   Trial,            // Real steps measure new workers, which get cautious shares.
-  SaveCredit,       // Fewer workers train than the planner wants, until the time budget has credit.
-  Train,            // The planner's best plan trains.
+  Train,            // The best plan that the time budget allows trains.
 };
 
 struct ActivityRules {
@@ -39,7 +38,6 @@ constexpr ActivityRules rules_of(Activity activity) {
     case Activity::FeedJournal:
       return {.is_typical = true, .is_patient = false};
     case Activity::BackgroundAudit:
-    case Activity::SaveCredit:
     case Activity::Train:
       break;
   }

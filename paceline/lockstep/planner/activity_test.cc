@@ -13,8 +13,6 @@ TEST(Activities, TheMostUrgentOneComesNext) {
   Needs needs{.catch_up = Needs::CatchUp::Gradients};
   const auto next = [&] { return next_activity(suggestion, workers, needs); };
   EXPECT_EQ(next(), Activity::Train);
-  suggestion.source = Suggestion::Source::Budget;
-  EXPECT_EQ(next(), Activity::SaveCredit);
   suggestion.plan.shares[workers[1].id] = 4;
   EXPECT_EQ(next(), Activity::Trial);
   suggestion.plan.mode = protocol::Mode::Alone;

@@ -14,8 +14,8 @@ using protocol::Mode;
 constexpr double kNewShares = 1.03;   // Least speed-up for changing the shares.
 constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
 // Penalty on the number of workers, because each further one may stall, and needs audits. A plan
-// with twice as many workers must be 4 % faster.
-constexpr double kCrowding = 0.06;
+// with twice as many workers must be 3 % faster.
+constexpr double kCrowding = 0.04;
 constexpr std::size_t kTriedCounts = 32;
 constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
 
@@ -90,7 +90,10 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     const bool stays =
         plan.continues(current) && (score >= 1 || plan.mode == Mode::Alone || is_measuring);
     const double crowding = std::pow(std::max(1.0, real(plan.shares.size()) / 2), kCrowding);
-    return score / crowding * (stays ? kNewWorkers : 1);
+    // A run that shares steps has already paid for sharing, so it takes further workers for a
+    // smaller gain. Otherwise this threshold and the crowding together could exceed a tenth.
+    const bool grows = current.shares.size() > 1 && plan.shares.size() > current.shares.size();
+    return score / crowding * (stays ? kNewWorkers : grows ? kNewWorkers / kNewShares : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
   const auto model = CostModel::of(best.mode, estimator);

@@ -171,6 +171,21 @@ TEST_F(Choice, OneWorkerTrainsAWholeBatchWhateverTheUserAsksFor) {
   }
 }
 
+TEST_F(Choice, AnIdleWorkerGetsTheReasonThatKeepsItOut) {
+  add(1);
+  add(1);
+  add(1);
+  workers[2].has_weights = false;
+  const Plan two = choose(situation, std::span(workers).first(2), {}).value();
+  situation.refusal = Refusal::NoCredit;
+  EXPECT_THAT(explain(situation, workers, two), HasSubstr("sits out, because the time budget"));
+  situation.refusal.reset();
+  situation.steps_left = 1;
+  workers[1].has_weights = false;
+  const Plan alone = choose(situation, std::span(workers).first(1), {}).value();
+  EXPECT_THAT(explain(situation, workers, alone), HasSubstr("in the remaining steps"));
+}
+
 TEST_F(Choice, WorkersShareWholeMicroBatches) {
   add(1);
   add(0.6);

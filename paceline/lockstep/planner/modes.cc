@@ -23,9 +23,27 @@ constexpr double kRarerMerges = 1.2;
 constexpr double kLossOfMerging = 0.15;
 constexpr double kLossOfOneBit = 0.04;
 constexpr std::uint64_t kTrialSteps = 3;
-constexpr const char* kNoCredit =
-    "together the workers might lose more time than they gain; the run will try again later, and "
-    "--split-batches on makes them share now";
+
+std::string refusal_text(Refusal refusal) {
+  constexpr const char* kWayOut = "; --split-batches on uses all workers anyway";
+  switch (refusal) {
+    case Refusal::Upkeep:
+      return cat("a further worker would lose more time at the ends of epochs than it saves",
+                 kWayOut);
+    case Refusal::FewSteps:
+      return cat(
+          "a further worker would not win back the time for its start in the remaining steps",
+          kWayOut);
+    case Refusal::WasSlower:
+      return cat("shared steps were slower than predicted", kWayOut);
+    case Refusal::NoCredit:
+      break;
+  }
+  return cat(
+      "the time budget cannot pay for the start of a further worker yet. The budget grows with "
+      "each step",
+      kWayOut);
+}
 
 std::string time_text(double seconds) {
   if (seconds >= 10) return cat(fixed(seconds, 0), " s");
@@ -44,16 +62,18 @@ std::string shares_text(const Plan& plan) {
   return join(shares, " + ");
 }
 
-std::string sitting_out_text(const Candidates& all, const Plan& plan) {
+std::string sitting_out_text(const Estimator& estimator, const Plan& plan) {
   std::set<WorkerId> ids;
-  for (const Candidate& worker : all) ids.insert(worker.id);
+  for (const Candidate& worker : estimator.all) ids.insert(worker.id);
   std::vector<std::string> out;
   for (const WorkerId id : ids) {
     if (!plan.shares.contains(id)) out.push_back(cat(id));
   }
   if (out.empty()) return "";
+  const std::optional<Refusal> refusal = estimator.situation.refusal;
   return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
-             out.size() == 1 ? " sits" : " sit", " out, being too slow or too far away");
+             out.size() == 1 ? " sits" : " sit", " out, ",
+             refusal ? "because " + refusal_text(*refusal) : "being too slow or too far away");
 }
 
 std::string resizing_text(const Candidates& all) {
@@ -75,7 +95,7 @@ std::string split_text(const Estimator& estimator, const Plan& plan, double step
   const char* const division =
       keeps_batches ? "share the batches of each step" : "split each batch";
   return cat(plan.shares.size(), " workers ", division, " (", shares_text(plan), ") and ", action,
-             ", ", why, sitting_out_text(estimator.all, plan), resizing_text(estimator.all));
+             ", ", why, sitting_out_text(estimator, plan), resizing_text(estimator.all));
 }
 
 // The workers all-reduce their gradients in each step.
@@ -129,8 +149,8 @@ class AloneModel final : public CostModel {
       plan.steps = worker.time ? static_cast<std::uint64_t>(steps) : 1;
       const bool is_known =
           worker.is_main ? worker.time || worker.has_weights : !worker.is_on_trial;
-      const double trust = is_known ? 1 : worker.time ? 0.7 : 0.5;
-      const double merit = score(plan) * (worker.is_main ? 1.1 : 1) * trust;
+      const double trust = is_known ? 1 : worker.time ? 0.95 : 0.5;
+      const double merit = score(plan) * (worker.is_main ? 1.05 : 1) * trust;
       if (!best || merit > best->first) best = {merit, std::move(plan)};
     }
     return best ? std::vector{best->second} : std::vector<Plan>();
@@ -148,7 +168,7 @@ class AloneModel final : public CostModel {
   std::string obstacle() const {
     if (estimator_.all.size() == 1) return "no other worker is there";
     if (situation_.is_indivisible()) return "its batch cannot be divided";
-    if (situation_.activity == Activity::SaveCredit) return kNoCredit;
+    if (situation_.refusal) return refusal_text(*situation_.refusal);
     const GradientModel gradients(estimator_);
     const auto plan = gradients.exact(estimator_.all, Participation::Useful);
     if (!plan) {
@@ -160,6 +180,9 @@ class AloneModel final : public CostModel {
     if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
       return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
              "training) would help";
+    // The steps themselves would be faster, so the planner has rejected the cost of the change.
+    if (gradients.step_seconds(*plan) * kNewWorkers < estimator_.alone)
+      return refusal_text(Refusal::FewSteps);
     return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
                " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle);
   }

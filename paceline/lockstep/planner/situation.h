@@ -10,6 +10,7 @@
 #include "paceline/lockstep/planner/activity.h"
 #include "paceline/lockstep/planner/backends.h"
 #include "paceline/lockstep/planner/plan.h"
+#include "paceline/lockstep/planner/time_budget.h"
 
 // The planner's input: the workers, their links, the script and the user's choices.
 namespace paceline::core::lockstep {
@@ -119,6 +120,7 @@ struct Situation {
   Backends backends = {};               // Of torch.distributed, for exact steps.
   std::set<WorkerId> late = {};         // Workers that are expected back.
   double credit = 0;                    // Seconds, from the TimeBudget.
+  std::optional<Refusal> refusal = {};  // Why the TimeBudget has refused a plan with more workers.
   Activity activity = Activity::Train;  // Purpose of the current plan.
 
   std::string backend(std::span<const Candidate> workers) const;

@@ -8,14 +8,16 @@ namespace {
 
 // The allowance is smaller than the promise. The rest covers errors of the estimates.
 constexpr double kAllowedShare = 0.0125;
-constexpr double kAllowedSteps = 1.5;
-constexpr double kAllowedSeconds = 0.7;
+constexpr double kAllowedSteps = 1.6;
+constexpr double kAllowedSeconds = 0.9;
+constexpr double kKeptSeconds = 0.2;  // Credit that a wait in vain leaves for a later try.
 // Limit of the savings, so that old gains do not hide new losses for long.
 constexpr double kMostSavedSteps = 50;
 constexpr double kMostSavedSeconds = 10;
 constexpr double kDoubtfulGain = 0.15;   // Share of a step. Only a gain beyond it secures a loan.
 constexpr double kLoanShare = 0.3;       // of that gain
-constexpr double kDoubtfulWeight = 0.1;  // Share of a doubtful gain that counts as payback.
+constexpr double kNoise = 0.05;          // Share of a step. A smaller gain pays back nothing.
+constexpr double kStepsToAudit = 7;      // Shared steps that need no further audit (AuditSchedule).
 constexpr double kStepsToStop = 4;       // Steps that a losing plan makes until the run ends it.
 constexpr double kShortfallSteps = 100;  // Length of the memory.
 constexpr double kStepsOfProof = 3.5;
@@ -56,32 +58,25 @@ double TimeBudget::credit() const {
   return balance_ + kAllowedSeconds + step_ * (kAllowedSteps + kAllowedShare * steps_left_);
 }
 
-double TimeBudget::grace() const { return std::clamp(credit(), 0.0, kAllowedSeconds); }
-
-// Credit is no reason to spend time, so a plan must at least gain its upkeep. The planner proposes
-// a slow worker as soon as the main worker has a few bad steps. So a plan that adds workers must
-// beat the main worker's usual step, and the doubtful part of that gain counts only a little.
-// The payback steps may be a guess. So the doubtful part counts only for the steps that will surely
-// come, or for as many as the run has made, whichever is more.
-bool TimeBudget::pays_back(const Request& request) const {
-  if (is_waived_) return true;
-  if (!request.payback_steps) return request.upkeep <= std::max(0.0, request.gain);
-  const double usual_gain = request.gain - request.upkeep - (step_ - usual_step_);
-  const double doubtful = std::min(usual_gain, kDoubtfulGain * usual_step_);
-  const double steps_so_far = step_ > 0 ? alone_ / step_ : 0;
-  const double likely_steps = std::min(*request.payback_steps, std::max(steps_left_, steps_so_far));
-  const double payback =
-      (usual_gain - doubtful) * *request.payback_steps + kDoubtfulWeight * doubtful * likely_steps;
-  return request.cost + request.reserve <= payback;
+double TimeBudget::grace() const {
+  return std::clamp(credit() - kKeptSeconds, 0.0, kAllowedSeconds - kKeptSeconds);
 }
 
-// A plan that gains may go on without credit, because nothing repays a debt sooner.
-bool TimeBudget::allows(const Request& request) const {
-  if (!pays_back(request)) return false;
-  const double missed = std::max(0.0, shortfall_.seconds - shortfall_.largest);
+// A plan must pass two tests. It must be worth its cost, because credit is no reason to spend time.
+// And the run must keep its promise even if it ends at the first possible step.
+std::optional<Refusal> TimeBudget::refusal(const Request& request) const {
+  if (is_waived_) return std::nullopt;
+  if (request.upkeep > std::max(0.0, request.gain)) return Refusal::Upkeep;
   const double expected_gain = request.gain - request.upkeep;
+  const double missed = std::max(0.0, shortfall_.seconds - shortfall_.largest);
   const double gain = expected_gain - missed / std::max(1.0, shortfall_.steps);
-  const double cost = request.cost + request.reserve;
+  const bool was_slower = missed > 0 && gain < expected_gain / 2;
+  // The planner proposes a slow worker as soon as the main worker has a few bad steps. So a plan
+  // that adds workers must beat the main worker's usual step.
+  const double usual_gain = expected_gain - (step_ - usual_step_) - kNoise * usual_step_;
+  if (request.payback_steps && request.cost + request.reserve > usual_gain * *request.payback_steps)
+    return was_slower ? Refusal::WasSlower : Refusal::FewSteps;
+
   // Plans that have lost half of the allowance, and have never gained, show that the estimates are
   // poor. The next loan then needs a clearer gain.
   const bool has_misjudged = !shortfall_.has_gained && -balance_ > credit();
@@ -89,11 +84,19 @@ bool TimeBudget::allows(const Request& request) const {
   const auto loan = [&](double each) {
     return kLoanShare * std::max(0.0, each - doubtful) * steps_left_;
   };
-  if (gain > 0) return request.cost == 0 || cost <= credit() + loan(gain);
+  if (gain > 0) {
+    // A plan that gains may go on without credit, because nothing repays a debt sooner. Its last
+    // audit is due only after some steps, whose gain pays for it.
+    const double cost = request.cost + std::max(0.0, request.reserve - kStepsToAudit * gain);
+    if (request.cost == 0 || cost <= credit() + loan(gain)) return std::nullopt;
+    return was_slower ? Refusal::WasSlower : Refusal::NoCredit;
+  }
   // After a change of a speed or a link, the planner needs some steps to find a better plan.
   const bool adapts = shortfall_.has_gained && request.cost == 0;
   const double overdraft = adapts ? std::min(loan(expected_gain), kRecoverySteps * step_) : 0;
-  return cost - kStepsToStop * gain <= credit() + overdraft;
+  if (request.cost + request.reserve - kStepsToStop * gain <= credit() + overdraft)
+    return std::nullopt;
+  return was_slower ? Refusal::WasSlower : Refusal::FewSteps;
 }
 
 }  // namespace paceline::core::lockstep

@@ -1,8 +1,18 @@
 #pragma once
 
+#include <cstdint>
 #include <optional>
 
 namespace paceline::core::lockstep {
+
+// Why the time budget does not allow a plan. The user hears it as the reason for an idle worker.
+// The more lasting reasons come last.
+enum class Refusal : std::uint8_t {
+  NoCredit,   // The plan would pay, but the run may end before it has. The credit must grow first.
+  FewSteps,   // The remaining steps do not win back the plan's cost.
+  WasSlower,  // Shared steps have missed most of their predicted gain.
+  Upkeep,     // Audits and validations at the ends of epochs take the plan's gain.
+};
 
 // Keeps this promise: a run takes at most 2 %, two steps and one second longer than its main worker
 // would take alone (ADR 27). A trial, an audit or a transfer is cheap by itself, but together they
@@ -46,7 +56,7 @@ class TimeBudget {
   double step_alone() const { return step_; }
   double credit() const;
   double grace() const;  // Returns the longest wait for a worker whose speed is unknown.
-  bool allows(const Request& request) const;
+  std::optional<Refusal> refusal(const Request& request) const;  // Null if the plan may run.
 
  private:
   // The time by which recent steps have missed their expected gain.
@@ -56,8 +66,6 @@ class TimeBudget {
     double largest = 0;       // One bad interval may be an accident, so it does not count.
     bool has_gained = false;  // A plan has paid before, so a loss now comes from a change.
   };
-
-  bool pays_back(const Request& request) const;
 
   bool is_waived_ = false;
   double step_ = 0;

@@ -161,11 +161,20 @@ struct Epochs : Planning {
   Outcome outcome;
 };
 
-TEST_F(Epochs, ASlowWorkerSitsOutIfAuditsWouldTakeItsGain) {
+TEST_F(Epochs, AuditsDoNotTakeTheGainOfASlowWorker) {
   joins = seconds(2);
+  EXPECT_LT(relative_time(30, 5, 0), 0.9);
   EXPECT_LT(relative_time(10, 15, 1), 1.01);
-  EXPECT_EQ(outcome.steps[1], 0U);
   EXPECT_LT(relative_time(3, 200, 1), 0.82) << "long epochs need few audits";
+}
+
+TEST_F(Epochs, ASlowFirstStepDoesNotKeepAWorkerOutOfShortEpochs) {
+  setup.program.units = 3;
+  setup.program.has_single_samples = true;
+  setup.program.effort = {.cold = 7, .dummy = 1};
+  setup.cluster.speeds[1].step = seconds(2);
+  EXPECT_LT(relative_time(15, 10, 0), 0.86) << "including the slow first step";
+  EXPECT_GT(outcome.steps[1], 125U);
 }
 
 TEST_F(Epochs, ARunThatWaitsForASlowValidationDoesSoOnlyOnce) {

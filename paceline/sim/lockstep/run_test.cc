@@ -215,7 +215,7 @@ TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
     setup.cluster.agent.trusts_all = trusts_all;
     const Outcome outcome = run(setup, {.keep_log = true});
     EXPECT_EQ(outcome.failure, "");
-    EXPECT_LT(outcome.steps[0], trusts_all ? 15U : 8U);
+    EXPECT_LT(outcome.steps[0], trusts_all ? 18U : 8U) << "at most one more trial";
     const auto says_so = [](const std::string& line) {
       return line.find("they decide the weights") != std::string::npos;
     };
@@ -318,7 +318,7 @@ TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
   setup.run.takes_over = false;
   setup.cluster.speeds[1].stalls = {seconds(1), seconds(3)};
   const Outcome outcome = run_well(setup, 0.85);  // Together they would reach 0.5.
-  EXPECT_NE(outcome.stats.lockstep->reason.find("together the workers"), std::string::npos)
+  EXPECT_NE(outcome.stats.lockstep->reason.find("slower than predicted"), std::string::npos)
       << outcome.stats.lockstep->reason;
 }
 

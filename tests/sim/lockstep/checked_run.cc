@@ -280,6 +280,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     // A straggler may end an old step after the run has made its last one.
     if (position.step >= last_step_) outcome_.seconds = to_seconds(progressed_ - first_step_);
     last_step_ = std::max(last_step_, position.step);
+    outcome_.reached.resize(last_step_ + 1, progressed_);
     fail(checker_->see_step(position));
   }
 

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "tests/sim/checked_run.h"
 
@@ -13,6 +14,8 @@ namespace {
 // The model is small, and the links are scaled to it. But they must still carry the heartbeats.
 constexpr double kLeastModelBytes = 16'000;
 constexpr double kLeastBytesPerSecond = 50'000;
+constexpr std::uint64_t kLongRun = 1000;  // steps
+constexpr double kLongestPass = 90;       // Seconds. Two of them must not count as a hang.
 
 double log_uniform(Rng& rng, double low, double high) {
   return low * std::pow(high / low, rng.unit());
@@ -49,20 +52,42 @@ double pass_seconds(const Speed& speed, double work) {
   return fixed + (to_seconds(mean_of(speed.step)) - fixed) * work;
 }
 
-// Returns the time from the first step to the last one, if these workers keep their best shares.
-// They are there from the start, make no audit, and exchange as fast as a ring allows. Only the
-// main worker evaluates.
-double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& workers) {
-  const Program& program = fleet.program;
+using Workers = std::vector<std::size_t>;
+
+// Lists the workers of the plans that can be the best one: the fastest worker, the fastest two, and
+// so on.
+std::vector<Workers> teams_of(const Setup& fleet) {
   const std::vector<Speed>& speeds = fleet.cluster.speeds;
-  Program average = program;
+  Workers all(speeds.size());
+  std::iota(all.begin(), all.end(), std::size_t{0});
+  std::ranges::sort(all, {}, [&](std::size_t w) { return pass_seconds(speeds[w], 1); });
+  std::vector<Workers> teams;
+  for (auto last = all.begin(); last != all.end(); ++last)
+    teams.emplace_back(all.begin(), last + 1);
+  return teams;
+}
+
+// Returns the shares with which these workers end an average batch soonest. Others get 0.
+std::vector<std::uint64_t> best_shares(const Setup& fleet, const Workers& workers) {
+  const std::vector<Speed>& speeds = fleet.cluster.speeds;
+  Program average = fleet.program;
   average.effort.spread = 0;
   std::vector<std::uint64_t> shares(speeds.size());
-  for (std::uint64_t given = 0; given < program.units; ++given) {
+  for (std::uint64_t given = 0; given < average.units; ++given) {
     ++shares[std::ranges::min(workers, {}, [&](std::size_t w) {
       return pass_seconds(speeds[w], average.work({0, shares[w] + 1}));
     })];
   }
+  return shares;
+}
+
+// Returns the time from the first step to the last one, if these workers keep their best shares.
+// They are there from the start, make no audit, and exchange as fast as a ring allows. Only the
+// main worker evaluates.
+double fixed_plan_seconds(const Setup& fleet, const Workers& workers) {
+  const Program& program = fleet.program;
+  const std::vector<Speed>& speeds = fleet.cluster.speeds;
+  const std::vector<std::uint64_t> shares = best_shares(fleet, workers);
   const LinkOptions& link = *fleet.cluster.hosts.front().link;
   const double ring = 2 - 2 / static_cast<double>(workers.size());
   const double exchange =
@@ -83,11 +108,50 @@ double fixed_plan_seconds(const Setup& fleet, const std::vector<std::size_t>& wo
   return seconds;
 }
 
+// Returns the seconds of an average step if these workers keep their best shares. A short run
+// measures it, so it includes the real exchanges and ends of epochs. That run has no planner, no
+// budget, no audit and no slow start.
+double simulated_step_seconds(Setup fleet, const Workers& workers) {
+  using core::lockstep::Plan;
+  Plan plan{.step_seconds = pass_seconds(fleet.cluster.speeds[workers.front()], 1)};
+  const std::vector<std::uint64_t> shares = best_shares(fleet, workers);
+  for (std::uint32_t w = 0; w < shares.size(); ++w) {
+    if (shares[w] > 0) plan.shares[{w}] = shares[w];
+  }
+  if (plan.shares.size() < workers.size()) return HUGE_VAL;  // A smaller team has the same plan.
+  if (workers.size() > 1) plan.mode = protocol::Mode::Exact;
+  fleet.run.choose = [plan](const auto&, auto candidates, const auto&) -> std::optional<Plan> {
+    const auto trains = [&](const auto& worker) { return plan.shares.contains(worker.id); };
+    if (std::ranges::count_if(candidates, trains) < std::ssize(plan.shares)) return std::nullopt;
+    return plan;
+  };
+  fleet.run.forces_sharing = true;
+  fleet.run.takes_over = false;
+  fleet.run.quorum.machines = static_cast<std::uint32_t>(shares.size());
+  for (Speed& speed : fleet.cluster.speeds) speed.slow.clear();
+  Program& program = fleet.program;
+  const auto epoch_steps = static_cast<double>(program.epoch_steps);
+  program.steps = 9;
+  program.epoch_steps = 3;
+  program.multiple = 0;
+  program.effort.cold = 0;
+  const Outcome outcome = run(fleet);
+  PACELINE_CHECK(outcome.failure.empty() && outcome.exit_code == 0, "a fixed plan trains");
+  const auto between = [&](std::size_t from, std::size_t to) {
+    return to_seconds(outcome.reached.at(to) - outcome.reached.at(from));
+  };
+  const double first_of_epoch = (between(3, 4) + between(6, 7)) / 2;
+  const double usual = (between(4, 6) + between(7, 9)) / 4;
+  return usual + (first_of_epoch - usual) / epoch_steps;
+}
+
 bool skips_last_audit(const Program& program, const Outcome& outcome) {
   const core::AuditStats& audits = outcome.stats.lockstep->audits;
   if (!audits.shared || !audits.doubt.empty()) return false;
+  const std::uint64_t before_unknown_end =
+      std::max(program.steps / 5, std::min<std::uint64_t>(program.steps / 2, 100));
   return audits.shared->count >
-         std::max<std::uint64_t>(10, program.names_last_step ? 0 : program.steps / 5);
+         std::max<std::uint64_t>(10, program.names_last_step ? 0 : before_unknown_end);
 }
 
 }  // namespace
@@ -125,6 +189,55 @@ Setup draw_fleet(std::uint64_t seed) {
   return fleet;
 }
 
+Setup draw_long_fleet(std::uint64_t seed) {
+  Setup fleet = draw_fleet(seed);
+  Rng rng = Rng(seed).stream("long fleet");
+  Program& program = fleet.program;
+  TestScenario& cluster = fleet.cluster;
+  const double longest_epoch = rng.chance(2, 3) ? 20 : kLongRun;
+  program.epoch_steps = static_cast<std::uint64_t>(log_uniform(rng, 2, longest_epoch));
+  program.steps = (kLongRun + program.epoch_steps - 1) / program.epoch_steps * program.epoch_steps;
+  program.validates_every = 0;
+  program.effort.evaluation = 0;
+  program.effort.spread = 0;
+  program.effort.cold =
+      std::min(log_uniform(rng, 0.5, 20), kLongestPass / pass_seconds(cluster.speeds[0], 1));
+  if (rng.chance(1, 2)) {
+    program.units = 3 + rng.below(6);
+    program.grain = 1;
+    program.has_single_samples = true;
+    program.effort.per_pass = 0;
+    program.effort.reports_costs = false;
+    program.effort.dummy = 1;
+  }
+  const double fastest = pass_seconds(cluster.speeds[teams_of(fleet).front().front()], 1);
+  for (Speed& speed : cluster.speeds) {
+    if (!rng.chance(1, 3)) continue;
+    const double steps = program.effort.cold + log_uniform(rng, 2, 20);
+    const double max_factor = std::max(1.0, kLongestPass / pass_seconds(speed, 1));
+    speed.slow = {{.factor = std::min(log_uniform(rng, 1.5, 10), max_factor),
+                   .until = from_seconds(fastest * steps)}};
+  }
+  return fleet;
+}
+
+Outcome check_long_fleet(const Setup& fleet, const SimOptions& options) {
+  constexpr double kMinEfficiency = 0.9;
+  Outcome outcome = run(fleet, options);
+  if (!outcome.failure.empty()) return outcome;
+  const std::uint64_t half = fleet.program.steps / 2;
+  const double seconds = to_seconds(outcome.reached.back() - outcome.reached.at(half));
+  double best = HUGE_VAL;
+  for (const Workers& team : teams_of(fleet))
+    best = std::min(best, simulated_step_seconds(fleet, team));
+  best *= static_cast<double>(fleet.program.steps - half);
+  if (kMinEfficiency * seconds > best) {
+    outcome.failure = cat("promise 18: the second half takes ", fixed(seconds, 2),
+                          " s, and with the best fixed plan ", fixed(best, 2), " s");
+  }
+  return outcome;
+}
+
 Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   ++fleets_;
   Outcome outcome = lockstep::run(fleet, options);
@@ -139,13 +252,11 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   if (outcome.failure.empty() && skips_last_audit(fleet.program, outcome))
     outcome.failure = "promise 15: the run saves the time of its last audit, and does not say so";
 
-  std::vector<std::size_t> workers(speeds.size());
-  std::iota(workers.begin(), workers.end(), std::size_t{0});
-  std::ranges::sort(workers, {}, [&](std::size_t w) { return pass_seconds(speeds[w], 1); });
   double best = HUGE_VAL;
-  for (; workers.size() > 1; workers.pop_back())
-    best = std::min(best, fixed_plan_seconds(fleet, workers));
-  if (fleet.program.steps < 100 || 1.3 * best > fixed_plan_seconds(fleet, workers)) return outcome;
+  for (const Workers& team : teams_of(fleet))
+    best = std::min(best, fixed_plan_seconds(fleet, team));
+  const double fastest = fixed_plan_seconds(fleet, teams_of(fleet).front());
+  if (fleet.program.steps < 100 || 1.3 * best > fastest) return outcome;
   efficiencies_.push_back(outcome.failure.empty() ? best / outcome.seconds : 0);
   return outcome;
 }

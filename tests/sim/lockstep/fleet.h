@@ -13,6 +13,15 @@ namespace paceline::sim::lockstep {
 // default settings. With an even seed the main worker is the fastest. There are no faults.
 Setup draw_fleet(std::uint64_t seed);
 
+// Draws such a fleet with a long script. Most scripts have short epochs, and half of them
+// accumulate 3 to 8 single samples. The first pass takes up to 20 steps longer, and some hosts are
+// up to ten times slower during the first steps.
+Setup draw_long_fleet(std::uint64_t seed);
+
+// Runs a long fleet. The outcome fails unless its second half has 0.9 of the speed of the best
+// fixed plan. Short runs with fixed plans find that speed, without the planner's estimates.
+Outcome check_long_fleet(const Setup& fleet, const SimOptions& options = {});
+
 // Compares runs with times that it computes from their setups, without the run's own estimates.
 class FleetCheck {
  public:

@@ -78,6 +78,7 @@ struct Program {
   std::optional<std::uint64_t> parts_differ_from = {};  // First step whose parts do not add up.
   float rounding = 0;  // Relative change of a gradient with the batch's size, as on a GPU.
   Effort effort = {};
+  bool has_single_samples = false;  // A step accumulates batches of one sample.
 
   double work(protocol::Range positions) const;  // Relative to an average batch.
 
@@ -113,6 +114,7 @@ struct Outcome : SimResult {
   double seconds = 0;                 // from the begin of the first step to the last one's end
   std::vector<std::uint64_t> steps;   // [workers] Steps that each script has made.
   std::vector<std::uint64_t> shares;  // [workers] Division of the last step.
+  std::vector<Time> reached;          // [steps + 1] Time at which the run had made that many steps.
   std::vector<std::pair<Site, Time>> steps_ended;  // Place and time of each trained step.
 };
 

@@ -31,7 +31,7 @@ protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t proces
           .capacity = capacity_of(setup, id),
           .epoch_steps = program.epoch_steps,
           .last_step = program.names_last_step ? program.steps : 0,
-          .checked_batch = program.multiple > 0 ? program.units : 0,
+          .checked_batch = program.multiple > 0 && !program.has_single_samples ? program.units : 0,
           .auditing = {program.multiple > 0, program.can_add_dry_runs, !program.can_add_dry_runs}};
 }
 

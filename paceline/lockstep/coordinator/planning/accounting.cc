@@ -57,11 +57,14 @@ void Accounting::record(const ClosedRound& closed) {
                                 .alone = now.own - before.own + saved,
                                 .steps = real(now.batches - std::min(now.batches, before.batches))};
   // Paceline's own overhead in a step is the same under every plan, so it does not count as a loss.
-  // With tiny steps it would use up the credit, and the budget would refuse all plans for ever.
-  constexpr double kOwnWork = 0.003;  // seconds
+  // With tiny steps or short epochs it would use up the credit, and the budget would refuse all
+  // plans for ever.
+  constexpr double kOwnSeconds = 0.003;
+  constexpr double kOwnShare = 0.05;  // of a step
+  const double own_work = std::max(kOwnSeconds, kOwnShare * job_.budget.step_alone());
   if (is_alone)
     interval.elapsed -=
-        std::clamp(interval.elapsed - interval.alone, 0.0, kOwnWork * interval.steps);
+        std::clamp(interval.elapsed - interval.alone, 0.0, own_work * interval.steps);
   // A lone worker waits only briefly for others, so a long loss means that the run was frozen.
   constexpr double kLongestLoss = 2;  // seconds
   if (is_alone && !was_usual)
@@ -85,7 +88,11 @@ double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> ca
     if (!main_time_) worker.time.reset();  // The credit lacks its steps, so only seconds count.
     if (!returns) snapshot = to_seconds(replication_.snapshots.cost());
   }
-  const Estimator estimator(job_.situation, workers);
+  // A main worker that sits out needs a transfer after each epoch. Only the epochs that will surely
+  // come count here. The guessed ones grow with the run, so the credit would never cover them.
+  Situation situation = job_.situation;
+  if (job_.script.last_step == 0) situation.steps_left = real(job_.script.epoch_steps);
+  const Estimator estimator(situation, workers);
   return snapshot + CostModel::of(plan.mode, estimator)->change_seconds(plan);
 }
 
@@ -112,15 +119,18 @@ std::optional<double> Accounting::upkeep(const Plan& plan) const {
   return longest + audits_.upkeep(plan);
 }
 
-bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates) const {
-  if (job_.budget.is_waived() || is_main_alone(plan)) return true;
+std::optional<Refusal> Accounting::refusal(const Plan& plan,
+                                           std::span<const Candidate> candidates) const {
+  if (job_.budget.is_waived() || is_main_alone(plan)) return std::nullopt;
   const bool is_new = std::ranges::any_of(
       plan.shares, [&](const auto& share) { return !job_.plan.shares.contains(share.first); });
   // No audit can cover the last step, so a run that trains alone does not begin to share there.
   const bool begins_sharing = job_.plan.shares.size() == 1 && plan.shares.size() > 1;
-  if (begins_sharing && job_.situation.steps_left <= 1) return false;
+  if (begins_sharing && job_.situation.steps_left <= 1) return Refusal::FewSteps;
   TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
-  if (!main_time_) return request.cost == 0 || job_.budget.allows(request);
+  if (!main_time_ && request.cost == 0) return std::nullopt;
+  if (!main_time_)
+    return job_.budget.refusal(request) ? std::optional(Refusal::NoCredit) : std::nullopt;
   if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
   // The upkeep decides about a running plan only when an epoch begins. A worker can then leave
   // without a further audit, and a load peak inside an epoch does not drive it out. A trial's
@@ -130,13 +140,15 @@ bool Accounting::allows(const Plan& plan, std::span<const Candidate> candidates)
   if (epoch_steps > 0 && (is_new || begins_epoch) &&
       (request.cost > 0 || !needs_trial(plan, candidates))) {
     const std::optional<double> seconds = upkeep(plan);
-    if (!seconds) return false;
+    if (!seconds) return Refusal::Upkeep;
     request.upkeep = *seconds;
   }
   request.cost += audits_.first_cost(plan);
   request.reserve = audits_.last_cost(plan);
   request.gain = job_.budget.step_alone() - plan.step_seconds;
-  return job_.budget.allows(request);
+  const std::optional<Refusal> refusal = job_.budget.refusal(request);
+  // With a known last step, the credit already includes the allowance of all remaining steps.
+  return refusal == Refusal::NoCredit && job_.script.last_step > 0 ? Refusal::FewSteps : refusal;
 }
 
 }  // namespace paceline::core::lockstep

@@ -23,7 +23,8 @@ class Accounting {
   void look_ahead();    // Call it before the budget decides.
   void begin_rounds();  // The first call starts the clock.
   void record(const ClosedRound& closed);
-  bool allows(const Plan& plan, std::span<const Candidate> candidates) const;
+  // Returns null if the budget allows the plan.
+  std::optional<Refusal> refusal(const Plan& plan, std::span<const Candidate> candidates) const;
 
  private:
   struct Totals {

@@ -24,6 +24,14 @@ bool holds_batch(const protocol::Enroll& script) {
 
 bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
 
+// In a script's own loop, the other workers make one step of an audit without the fastest one. That
+// step is slow if the fastest one usually computes most of the batch.
+bool has_costly_audits(const Plan& plan, const protocol::Enroll& script) {
+  const auto is_most = [&](const auto& share) { return 5 * share.second >= 3 * script.units; };
+  return shares_steps(plan) && !script.auditing.can_add_dry_runs &&
+         std::ranges::any_of(plan.shares, is_most);
+}
+
 // Whether a takeover has ended the sharing before an audit could cover the last shared steps.
 bool is_cut_off(const LockstepStats& stats, const AuditSchedule& schedule) {
   const std::optional<protocol::Range>& shared = stats.audits.shared;
@@ -141,7 +149,8 @@ Needs::Readings Audits::needed_readings(const Plan& plan, std::uint64_t step) co
 bool Audits::is_near_end(std::uint64_t step) const {
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   return schedule_.is_near_end(job_.script, step, end, run_.out.now(),
-                               judge_.rounding() != AuditJudge::Rounding::None);
+                               judge_.rounding() != AuditJudge::Rounding::None,
+                               has_costly_audits(job_.plan, job_.script));
 }
 
 bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
@@ -255,8 +264,8 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
 double Audits::upkeep(const Plan& plan) const {
   if (job_.script.last_step > 0) return 0;
   const auto half_of_rest = static_cast<std::uint64_t>(job_.situation.steps_left / 2);
-  const std::uint64_t gap =
-      AuditSchedule::gap_near_ends(job_.script, run_.progress.step() + half_of_rest);
+  const std::uint64_t gap = AuditSchedule::gap_near_ends(
+      job_.script, run_.progress.step() + half_of_rest, has_costly_audits(plan, job_.script));
   return cost(plan, true, plan.step_seconds) / static_cast<double>(gap);
 }
 

@@ -102,14 +102,17 @@ bool DryRuns::needs_barriers(std::uint64_t step) const {
 // finished already.
 bool DryRuns::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
-  Duration patience = from_seconds(
-      job_.script.auditing.can_add_dry_runs ? 0 : job_.budget.grace() - job_.budget.step_alone());
-  if (job_.situation.user.wants_all_workers()) patience = kWaitIfWanted;
-  if (!run_.options.takes_over || run_.findings.must_wait()) patience = kLongestStall;
+  const auto patience = [&](WorkerId worker) -> Duration {
+    if (!run_.options.takes_over || run_.findings.must_wait()) return kLongestStall;
+    if (job_.situation.user.wants_all_workers()) return kWaitIfWanted;
+    // A worker that was late in its audit has had its wait. The credit must remain for its join.
+    if (job_.script.auditing.can_add_dry_runs || run_.stats_of(worker).late.stalls > 0) return {};
+    return from_seconds(job_.budget.grace() - job_.budget.step_alone());
+  };
   return std::ranges::any_of(orders_, [&](const auto& entry) {
     const auto& [worker, order] = entry;
     const Member& member = run_.roster.at(worker);
-    if (order.aligned_step != step || run_.out.now() >= order.sent + patience) return false;
+    if (order.aligned_step != step || run_.out.now() >= order.sent + patience(worker)) return false;
     return member.is_available() &&
            (is_busy(worker, step) || member.report->epoch + 1 < run_.progress.loop().epoch);
   });

@@ -134,8 +134,8 @@ void Scheduler::renew_trials() {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) && is_affordable &&
                !dry_runs_.is_busy(worker, rounds_.next_step()) &&
-               run_.step_times.sits_out(worker, run_.out.now(), situation_,
-                                        run_.links.of(worker))) {
+               run_.step_times.sits_out(worker, run_.out.now(), situation_, run_.links.of(worker),
+                                        plan_.step_seconds)) {
       situation_.corrections = {};
       dry_runs_.allow_calibration(worker);
     }
@@ -346,7 +346,11 @@ std::optional<Suggestion> Scheduler::affordable_suggestion(std::vector<Candidate
     const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
     return std::tuple(!worker.is_main, !worker.has_weights, seconds);
   });
-  while (candidates.size() > 1 && !accounting_.allows(suggestion.plan, all)) {
+  situation_.refusal.reset();
+  while (candidates.size() > 1) {
+    const std::optional<Refusal> refusal = accounting_.refusal(suggestion.plan, all);
+    if (!refusal) break;
+    situation_.refusal = refusal;
     candidates.resize(candidates.size() - 1 - candidates.size() / 8);
     std::optional<Plan> smaller = run_.options.choose(situation_, candidates, current);
     if (!smaller) break;
@@ -540,13 +544,22 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_news = !plan_.continues(explained_.plan) || has_new_route ||
                        candidates.size() > explained_.among ||
                        (is_stuck && !explained_.needs_another_way);
+  // An estimate near a threshold may change the refusal again and again. The status follows it, but
+  // the log gets only a refusal that is more lasting than the last one there.
+  const std::optional<Refusal> refusal = situation_.refusal;
+  // Near its end, each run has too few steps left. That must not hide the reason until then.
+  const bool hides_reason = refusal == Refusal::FewSteps && explained_.refusal > refusal;
+  const bool has_new_refusal = refusal != explained_.refusal && !hides_reason;
+  const bool is_logged = is_news || refusal > explained_.logged_refusal;
   const auto has_moved = [&](const auto& share) {
     const auto [less, more] = std::minmax(share.second, explained_.plan.shares.at(share.first));
     return more - less > 1 + more / 10;
   };
-  if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
-  explained_ = {plan_, std::max(explained_.among, candidates.size()), situation_.backend(plan_),
-                is_stuck};
+  if (!is_measured || !(is_news || has_new_refusal || std::ranges::any_of(plan_.shares, has_moved)))
+    return;
+  explained_ = {
+      plan_,   std::max(explained_.among, candidates.size()),  situation_.backend(plan_), is_stuck,
+      refusal, is_logged ? refusal : explained_.logged_refusal};
   std::string reason = explain(situation_, candidates, plan_);
   std::optional<std::string> obstacle = run_.findings.why_no_servers();
   if (is_stuck && !obstacle && !links_allow_policy(situation_, candidates))
@@ -554,7 +567,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   if (is_stuck && obstacle) reason += cat(". ", *obstacle);
   run_.metrics.set_reason(std::move(reason));
   run_.metrics.advise_policy(is_stuck && !obstacle);
-  if (is_news) run_.out.log(Level::Info, run_.stats.lockstep->reason);
+  if (is_logged) run_.out.log(Level::Info, run_.stats.lockstep->reason);
 }
 
 }  // namespace paceline::core::lockstep

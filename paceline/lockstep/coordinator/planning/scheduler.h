@@ -124,6 +124,8 @@ class Scheduler {
     std::size_t among = 0;  // Most candidates so far.
     std::string backend;
     bool needs_another_way = false;
+    std::optional<Refusal> refusal;
+    std::optional<Refusal> logged_refusal;
   } explained_;  // What the user was told.
 };
 

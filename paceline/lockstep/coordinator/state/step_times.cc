@@ -9,9 +9,12 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr std::uint64_t kStepsOnTrial = 10;
-constexpr double kLeastPause = 20;      // seconds between two trials of a worker
-constexpr double kPauseOverTrial = 50;  // So trials take a fiftieth of the time at most.
-constexpr std::uint32_t kMaxDoublings = 4;
+// The first pause is short, because a worker's first measurement is the most likely one to be
+// wrong.
+constexpr double kLeastPause = 2.5;    // seconds between two trials of a worker
+constexpr double kMinPauseSteps = 10;  // The planner must see a time before it is forgotten.
+constexpr double kPauseOverTrial = 6;  // First pause, relative to the cost of a trial.
+constexpr std::uint32_t kMaxDoublings = 7;
 
 }  // namespace
 
@@ -37,9 +40,9 @@ std::optional<sync::StepTime> StepTimes::of(WorkerId worker) const {
     slope = std::max(slope / 2,
                      (best.seconds - shortest.seconds) / (best.positions - shortest.positions));
   }
-  // Dry runs include no optimizer step, so add an estimate for it.
-  const double update = trial.steps == 0 ? shortest.seconds / 4 : 0;
-  return sync::StepTime{update + std::max(0.0, best.seconds - slope * best.positions), slope};
+  // Dry runs lack the optimizer's step, so this may be too short. Real steps correct that. They
+  // would never correct an estimate that is too long, because the worker would get none.
+  return sync::StepTime{std::max(0.0, best.seconds - slope * best.positions), slope};
 }
 
 std::optional<sync::StepTime> StepTimes::bound(WorkerId worker) const {
@@ -176,17 +179,19 @@ void StepTimes::takes_part(WorkerId member) {
   if (record.trial.steps > 10 * kStepsOnTrial) record.failed_trials = 0;
 }
 
-bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, Link link) {
+bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, Link link,
+                         double run_step) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
   if (of(member) && record.trial.steps > 0)
     record.trial.steps = kStepsOnTrial;  // Its trial is over.
   const bool knows_parts = record.last_units <= situation.batch.samples / 4;
   const std::uint64_t part = knows_parts ? situation.batch.least : record.last_units;
-  const double step = of(member).value_or(sync::StepTime{}).of(part);
+  const double step = bound(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
   const double cost = 3 * step + models * link.seconds(situation.float32_bytes);
-  const double pause = std::max(kLeastPause, kPauseOverTrial * cost) * (1U << record.failed_trials);
+  const double pause = std::max({kLeastPause, kMinPauseSteps * run_step, kPauseOverTrial * cost}) *
+                       (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};
   for (auto& [worker, other] : records_) other.trial.overheads.erase(Traffic::Merges);

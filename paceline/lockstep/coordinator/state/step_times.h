@@ -41,8 +41,8 @@ class StepTimes {
   double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
-  // trial.
-  bool sits_out(WorkerId member, Time now, const Situation& situation, Link link);
+  // trial. `run_step` is the time of the run's present steps, in seconds.
+  bool sits_out(WorkerId member, Time now, const Situation& situation, Link link, double run_step);
   void takes_part(WorkerId member);
 
  private:

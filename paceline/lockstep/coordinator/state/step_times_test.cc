@@ -11,10 +11,10 @@ using StepTimesTest = PartsTest;
 TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
   std::vector<int> trials;
   for (int second = 0; second < 200; ++second) {
-    if (run.step_times.sits_out(kThird, seconds(second), job.situation, {}))
+    if (run.step_times.sits_out(kThird, seconds(second), job.situation, {}, 0.1))
       trials.push_back(second);
   }
-  EXPECT_THAT(trials, ::testing::ElementsAre(20, 60, 140));
+  EXPECT_THAT(trials, ::testing::ElementsAre(3, 8, 18, 38, 78, 158));
 }
 
 TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
@@ -24,7 +24,7 @@ TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
     run.step_times.observe(kThird, positions,
                            {.audit = 1, .nanoseconds = milliseconds * 1'000'000});
   }
-  EXPECT_NEAR(run.step_times.of(kSecond).value().of(12), 0.13 + 0.03 / 4, 1e-6);
+  EXPECT_NEAR(run.step_times.of(kSecond).value().of(12), 0.13, 1e-6);
   EXPECT_FALSE(run.step_times.of(kThird));
   EXPECT_GT(run.step_times.bound(kThird).value().of(12), 0.13);
 }
