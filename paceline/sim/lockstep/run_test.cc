@@ -215,7 +215,7 @@ TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
     setup.cluster.agent.trusts_all = trusts_all;
     const Outcome outcome = run(setup, {.keep_log = true});
     EXPECT_EQ(outcome.failure, "");
-    EXPECT_LT(outcome.steps[0], trusts_all ? 18U : 8U) << "at most one more trial";
+    EXPECT_LT(outcome.steps[0], trusts_all ? 15U : 8U);
     const auto says_so = [](const std::string& line) {
       return line.find("they decide the weights") != std::string::npos;
     };

@@ -13,7 +13,9 @@ constexpr std::uint64_t kStepsOnTrial = 10;
 // wrong.
 constexpr double kLeastPause = 2.5;    // seconds between two trials of a worker
 constexpr double kMinPauseSteps = 10;  // The planner must see a time before it is forgotten.
-constexpr double kPauseOverTrial = 6;  // First pause, relative to the cost of a trial.
+// First pause, relative to the cost of a trial. Dry runs delay nobody, so they may repeat sooner.
+constexpr double kPauseOverTrial = 16;
+constexpr double kPauseOverDryRuns = 6;
 constexpr std::uint32_t kMaxDoublings = 7;
 
 }  // namespace
@@ -190,7 +192,8 @@ bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, 
   const double step = bound(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
   const double cost = 3 * step + models * link.seconds(situation.float32_bytes);
-  const double pause = std::max({kLeastPause, kMinPauseSteps * run_step, kPauseOverTrial * cost}) *
+  const double factor = record.last_units > 0 ? kPauseOverTrial : kPauseOverDryRuns;
+  const double pause = std::max({kLeastPause, kMinPauseSteps * run_step, factor * cost}) *
                        (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};
