@@ -260,6 +260,24 @@ def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypat
     assert "`paceline run --resume latest`" in caplog.text
 
 
+def test_a_resume_inside_a_step_keeps_the_rate_of_that_step(monkeypatch):
+    """The main worker has counted step 0 with its first part. The run stops before it applies the second part."""
+    packed = None
+    for positions in ([0, 1], [1, 2]):
+        model = torch.nn.Linear(1, 1)
+        optimizer = torch.optim.SGD(model.parameters(), lr=1)
+        scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
+        session, library = connect(monkeypatch, positions, model, optimizer, scheduler, batch_size=2)
+        if packed:
+            session.replica.restore(None, packed)
+        session.begin_iteration(session.next_window().iterations[0])
+        optimizer.step()
+        scheduler.step()
+        session.end_window()
+        packed = session.replica.snapshot(1, is_brief=True)
+    assert library.pushes[0][0] == [1]
+
+
 def own_loop(monkeypatch, positions, factor, averages=lambda _: [], **options):
     """The main worker's own loop has epochs of ten batches, and a `LambdaLR` with this function."""
     library = Library(positions, {"step": 0, "epoch": 0})

@@ -30,6 +30,13 @@ def accumulation() -> str:
     }[caller]
 
 
+def leave_servers() -> str:
+    """Says how a script that the servers refuse can still use all workers, even if its batches cannot be divided."""
+    how = shared_accumulation()
+    text = f"leave out {SERVER_OPTION}"
+    return f"{text}. If the batches are too small to divide, also accumulate gradients: {how}" if how else text
+
+
 def shared_accumulation() -> str | None:
     """Says how a script accumulates gradients so that each worker can take some whole batches. A script for Fabric cannot."""
     return {

@@ -115,7 +115,6 @@ class PolicyBackend:
         self._replica = replica
         self._step_positions = enrollment.units if 2 * enrollment.least <= enrollment.units <= _MAX_POSITIONS else 1
         self._batch = (c_uint64 * 2)()  # First position and count of what the run gives this worker now.
-        self._groups: list[dict[str, Any]] = []  # Hyperparameters of the last step that this worker has counted.
         self._stopwatch = Stopwatch()
         self._timing_due = 0.0  # Age of the training at which the run gets the next times.
         self._is_in_loop = False  # Whether the last answer to the script was a part.
@@ -160,7 +159,7 @@ class PolicyBackend:
         if answer == _Answer.TRAIN:
             if part.step >= progress.step - progress.run_start:  # A part without samples moves the schedulers too, and pushes no rate.
                 self._replica.skip_to(progress.run_start + part.step)
-                self._groups = self._servers.hyperparameters()
+                self._replica.step_groups = self._servers.hyperparameters()
             self._push.begin()
             return self._assignment(part, progress.step - progress.run_start)
         if self._settings.is_main_now and self._trained_epoch == epoch:
@@ -294,14 +293,14 @@ class PolicyBackend:
         self._guard.check()
         self._is_pushed = True
         self._stopwatch.add_part(clock.take(), self._batch[1] / self._step_positions)
-        if not (is_extra and self._groups):
-            self._groups = self._servers.hyperparameters()
+        if not (is_extra and self._replica.step_groups):
+            self._replica.step_groups = self._servers.hyperparameters()
         if (unscaling := self._servers.unscaling()) is None:
             self._skip()
         else:
             # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9) if self._settings.code else 1
-            groups = self._servers.with_skipped(self._groups, lambda parameter: parameter.grad is None)
+            groups = self._servers.with_skipped(self._replica.step_groups, lambda parameter: parameter.grad is None)
             self._end_step(groups if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight)
         self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step

@@ -182,7 +182,7 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
     unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
     if name is None or unknown:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
-        raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}", _WAY_OUT)
+        raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}", advice.leave_servers())
     config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": float(group["weight_decay"])}
     if name == "sgd":
         return config | {"momentum": float(group["momentum"]), "nesterov": bool(group["nesterov"] and group["momentum"])}

@@ -47,7 +47,7 @@ class WeightGuard:
                 f"the script has changed the parameter {self._changed} by itself, "
                 f"but under {advice.SERVER_OPTION} only the servers' optimizer may do that",
                 "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, load weights before the first batch, "
-                f"and give an Embedding no max_norm. Or leave out {advice.SERVER_OPTION}",
+                f"and give an Embedding no max_norm. Or {advice.leave_servers()}",
             )
 
     def _checksums(self) -> torch.Tensor:

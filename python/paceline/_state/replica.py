@@ -128,6 +128,9 @@ class Replica:
     framework: Framework | None = None
     has_decisions: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
     next_own_step: int = 0  # Under a policy, the step of this worker's next batch. Other workers make the steps before it.
+    # Under a policy, the hyperparameters of the last step that this worker has counted. Further parts of that step need them, also after
+    # a resume, when the schedulers have moved on.
+    step_groups: list[dict[str, object]] = dataclasses.field(default_factory=list)
     schedule_end: int | None = None  # Step after the schedule's last one, if it follows the steps. Only a run under a policy ends there.
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
@@ -196,6 +199,7 @@ class Replica:
                 "epoch_loss": dataclasses.asdict(self.epoch_loss),
                 "groups": [optimizer["param_groups"] for optimizer in optimizers],
                 "schedules": [schedule.state_dict() for schedule in self.schedules],
+                "step_groups": self.step_groups,
                 "settings": self.edits.state_dict(),
                 "scalers": [scaler.state_dict() for scaler in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
@@ -289,6 +293,7 @@ class Replica:
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
             scaler.load_state_dict(state.fill_in(values, scaler.state_dict(), "GradScaler"))
         vars(self.progress).update(vars(progress))
+        self.step_groups = list(map(dict, received.get("step_groups", ())))
         loss = received.get("epoch_loss", {})
         self.epoch_loss = EpochLoss(**{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()})
         self.averages.load_state_dict(received["averages"])

@@ -94,7 +94,7 @@ class AverageUpdates(Watcher):
         if self._has_missed_steps and self._setup.settings.is_main_now and (self._averages.has_unregistered or not follows_all):
             text = "averaged weights that the loop updates see only the steps of the main worker, so they lag more than alone"
             fix = "The run adds the other steps to an AveragedModel that paceline.register_average() has got, if each step updates it"
-            report_unchecked(self._backend, "averaged_weights", f"{text}. {fix}")
+            report_unchecked(self._backend, "averaged_weights", f"{text}. {fix}" if self._setup.has_own_loop else text)
 
     def break_loop(self, step: Step) -> None:
         self.end_loop()

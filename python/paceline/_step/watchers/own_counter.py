@@ -65,4 +65,5 @@ class OwnCounter(Watcher):
         run_steps = self._cursor.progress.step
         if self.steps != run_steps and self._setup.settings.is_main_now:
             text = f"the run has made {run_steps} steps, and the main script's loop has counted {self.steps}"
-            self._backend.report(Effect.UNCHECKED, "own_counter", f"{text}. A limit or a file name from that count is wrong")
+            effect = "A limit or a file name is wrong if it uses that count, and not paceline.steps()"
+            self._backend.report(Effect.UNCHECKED, "own_counter", f"{text}. {effect}")
