@@ -301,8 +301,8 @@ class Cursor:
         return dataclasses.replace(division, least=least, pads_window=self.pads_windows)
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
-        division, cutter = self._setup.division, self._setup.cutter
-        return cutter.cut(iterations, division.least) if cutter.limit and self._setup.can_cut else iterations
+        cutter = self._setup.cutter
+        return cutter.cut(iterations, self._division().least) if cutter.limit and self._setup.can_cut else iterations
 
     def _batches_of(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order
