@@ -148,8 +148,10 @@ double simulated_step_seconds(Setup fleet, const Workers& workers) {
 bool skips_last_audit(const Program& program, const Outcome& outcome) {
   const core::AuditStats& audits = outcome.stats.lockstep->audits;
   if (!audits.shared || !audits.doubt.empty()) return false;
-  const std::uint64_t before_unknown_end =
-      std::max(program.steps / 5, std::min<std::uint64_t>(program.steps / 2, 100));
+  // Only a script's own loop has costly audits, which may be rarer.
+  const std::uint64_t costly =
+      program.can_add_dry_runs ? 0 : std::min<std::uint64_t>(program.steps / 2, 100);
+  const std::uint64_t before_unknown_end = std::max(program.steps / 5, costly);
   return audits.shared->count >
          std::max<std::uint64_t>(10, program.names_last_step ? 0 : before_unknown_end);
 }
