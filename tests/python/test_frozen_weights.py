@@ -1,9 +1,11 @@
 """The facts of frozen tensors tell rounding from other weights. paceline/core/agreement_test.cc tests what the run does with them."""
 
+import copy
 import math
 
 import pytest
 import torch
+from paceline._adapters.trainings import Trainings
 from paceline._agreement import frozen
 from paceline._base.environment import Settings
 from paceline._state.tensors import FlatModel
@@ -87,3 +89,12 @@ def test_a_prepared_model_is_compared_unless_it_trains_or_is_an_average():
     assert (names, facts) == (["weight"], ["the frozen tensor weight of the frozen model 1"])
     base.weight.data += 1
     assert described()[2] != checksum
+
+
+def test_a_prepared_copy_of_the_trained_model_is_not_compared_but_a_teacher_of_its_shape_is():
+    model, teacher = torch.nn.Linear(4, 4), torch.nn.Linear(4, 4)
+    prepared = [copy.deepcopy(model), model, teacher]
+    trainings = Trainings(lambda: prepared, print)
+    trainings.add(prepared)
+    prepared[0].weight.data += 1  # The script loads its checkpoint.
+    assert trainings.without_copies([model]) == [teacher]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import traceback
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, ClassVar
 
@@ -11,6 +12,7 @@ import torch
 from torch.utils.data import DataLoader, SequentialSampler
 
 from paceline import _patches
+from paceline._state.tensors import has_values, sample_of
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
 
@@ -31,6 +33,7 @@ class Trainings:
         self._loader: Any = None
         self._place: list[object] = []  # Code and line of each call that leads to the training loop.
         self._last_start: object = None  # Place and moment of the last loop over any loader.
+        self._first_weights: weakref.WeakKeyDictionary[torch.nn.Module, list[list[float]]] = weakref.WeakKeyDictionary()
 
     @classmethod
     def refuse_late_prepare(cls, session: Session, objects: Sequence[Any]) -> None:
@@ -49,6 +52,17 @@ class Trainings:
         for component in prepared:
             if isinstance(component, DataLoader):
                 self._watch(component, component)
+            elif isinstance(component, torch.nn.Module):
+                self._first_weights.setdefault(component, _sample_weights(component))
+
+    def without_copies(self, trained: Iterable[object]) -> list[object]:
+        """Returns the known objects, except the models that had the weights of a trained model when they were prepared.
+
+        Such a copy is an average or a target network. It changes, and a worker without the script's checkpoint has an older one.
+        """
+        originals = [self._first_weights[model] for model in _of_kind(torch.nn.Module, trained) if model in self._first_weights]
+        copies = [model for model, weights in self._first_weights.items() if weights in originals]
+        return [obj for obj in self._known() if obj not in copies]
 
     def _watch(self, loader: Any, whole: Any) -> None:
         """`loader` has some or all batches of `whole`, which the framework has prepared."""
@@ -70,7 +84,7 @@ class Trainings:
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
             Trainings._attached = None
             self._prepare(loader, *objects)
-            current().compare_frozen(self._known())
+            current().compare_frozen(self.without_copies(objects))
             Trainings._attached = current().components
             usual = type(loader).__iter__
             self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.
@@ -111,6 +125,11 @@ def _continue_training(session: Session) -> None:
 
 def _has_optimizer_of(session: Session, objects: Iterable[Any]) -> bool:
     return any(getattr(obj, "optimizer", obj) in session.components.optimizers for obj in objects)
+
+
+def _sample_weights(model: torch.nn.Module) -> list[list[float]]:
+    weights = [weight for weight in model.parameters() if has_values(weight) and weight.is_floating_point() and weight.numel() > 0]
+    return [sample_of(weight).tolist() for weight in weights[:2] + weights[-2:]]
 
 
 def _of_kind(kind: type, objects: Iterable[Any]) -> list[Any]:
