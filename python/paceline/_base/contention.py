@@ -9,7 +9,7 @@ import threading
 import time
 
 _LEAST_WAIT = 0.03  # Seconds of waiting between two scans of all processes. Linux counts in steps of 10 ms.
-_WAIT_OVER_SCAN = 20
+_WAIT_OVER_SCAN = 200  # A scan takes some milliseconds on the script's thread, and delays the step of all workers.
 
 
 class Contention:
