@@ -189,9 +189,9 @@ def test_workers_train_any_micro_batches_and_tell_the_run_their_costs(tmp_path, 
         assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
         assert trainer.state.total_flos == pytest.approx(alone.state.total_flos)
     assert {step for step, _ in run.costs} == {0, 4}
-    scale = run.costs[0][1][0] / (tokens[0] + 30)
+    scale = run.costs[0][1][0] / (tokens[0] + 80)
     for step, costs in run.costs:  # An epoch has 11 micro-batches, and its last step is short.
-        assert costs == pytest.approx([(count + 30) * scale for count in tokens[step // 4 * 11 :][:9]])
+        assert costs == pytest.approx([(count + 80) * scale for count in tokens[step // 4 * 11 :][:9]])
         assert sum(costs) == pytest.approx(9, rel=0.1)
 
 

@@ -38,6 +38,15 @@ TEST(SampleCosts, CoverTheStepWithinGrahamsBoundOfTheBestDivision) {
   }
 }
 
+// Longest first gives 3 + 2 + 2 against 3 + 2, and consecutive parts are no better.
+TEST(SampleCosts, ASwapEvensOutTheParts) {
+  const std::vector<sync::StepTime> workers(2, {0, 1});
+  const std::vector<std::uint64_t> shares{3, 2};
+  SampleCosts costs(5, 1);
+  costs.take({0, {2, 3, 2, 3, 2}}, 0);
+  EXPECT_NEAR(costs.step_seconds(workers, shares).value() * costs.mean({0, 5}), 6, 1e-6);
+}
+
 TEST(SampleCosts, ASlowWorkerGetsTheShortestMicroBatch) {
   const std::vector<sync::StepTime> workers{{0, 1}, {0, 20}};
   const std::vector<std::uint64_t> shares{3, 1};

@@ -128,6 +128,22 @@ TEST_F(Planning, EqualMachinesGainMoreIfTheyKnowTheCostsOfTheirMicroBatches) {
   EXPECT_NEAR(by_cost.stats.lockstep->times.alone, setup.program.work({0, 200 * 64}), 6);
 }
 
+TEST_F(Planning, AHostWithAThirdOfTheSpeedHelpsThreeOthersWithShortMicroBatches) {
+  setup.program.units = 16;
+  setup.program.grain = 2;
+  setup.program.steps = 400;
+  setup.program.can_add_dry_runs = true;
+  setup.program.effort = {
+      .cold = 0.3, .spread = 0.6, .reports_costs = true, .reading = 2, .dummy = 2};
+  for (const int factor : {3, 3, 3, 9}) {
+    setup.cluster.speeds.push_back(
+        {.step = seconds(factor), .jitter = 0.02, .fixed = milliseconds(40 * factor)});
+  }
+  const Outcome four = train(0.03, {}, 4);
+  EXPECT_GT(four.steps[3], 300U);
+  EXPECT_LT(four.seconds, 0.99 * train(0.03, {}, 3).seconds);
+}
+
 TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   setup.program.steps = 80;
   setup.program.resize = seconds(3);

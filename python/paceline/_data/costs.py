@@ -10,7 +10,9 @@ from numpy.typing import NDArray
 
 from paceline._data.division import Iteration
 
-_PASS_TOKENS = 30  # Fixed cost of a forward and backward pass.
+# Fixed cost of a forward and backward pass. We have measured 30 to 85 tokens on a CPU. Too low a value makes a worker seem slow
+# if it gets only short batches, so that the run leaves it out.
+_PASS_TOKENS = 80
 _LEAST, _MOST = 0.01, 100.0
 
 

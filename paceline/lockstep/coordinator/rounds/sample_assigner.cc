@@ -70,6 +70,13 @@ void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   }
 }
 
+// Like the planner, this counts the copying of the gradient, which a slow worker also does slowly.
+std::optional<sync::StepTime> SampleAssigner::expected_time(WorkerId worker) const {
+  Candidate own = run_.step_times.describe(worker, batch_);
+  if (!own.time) return own.bound;
+  return sync::StepTime{own.time->fixed + own.overheads[Traffic::Gradients], own.time->per_sample};
+}
+
 bool SampleAssigner::assign_by_cost(Round& round) {
   if (job_.plan.mode != protocol::Mode::Exact || round.audit || !backlog_.empty() ||
       !batch_.allows(batch_.grain))
@@ -77,7 +84,7 @@ bool SampleAssigner::assign_by_cost(Round& round) {
   std::vector<sync::StepTime> times;
   std::vector<std::uint64_t> shares;
   for (const auto& [worker, share] : job_.plan.shares) {
-    const std::optional<sync::StepTime> time = run_.step_times.bound(worker);
+    const std::optional<sync::StepTime> time = expected_time(worker);
     if (!time || run_.roster.at(worker).script.capacity < units_) return false;
     times.push_back(*time);
     shares.push_back(share);

@@ -26,6 +26,7 @@ class SampleAssigner {
 
  private:
   void take_steps(Round& round, std::uint64_t until);
+  std::optional<sync::StepTime> expected_time(WorkerId worker) const;
   bool assign_by_cost(Round& round);  // Returns false if the step needs the plan's shares.
   void assign_backlog(Round& round);
   protocol::Range backlog_front() const;

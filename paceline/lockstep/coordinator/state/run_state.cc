@@ -33,7 +33,9 @@ UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
 }
 
 Job::Job(const protocol::Enroll& first, const RunState& run)
-    : script(first), situation(situation_of(run.options, first, run.progress.rule())) {}
+    : script(first), situation(situation_of(run.options, first, run.progress.rule())) {
+  situation.costs = &costs;
+}
 
 void RunState::move_to(const protocol::Position& position) {
   progress.move_to(position, out.now());

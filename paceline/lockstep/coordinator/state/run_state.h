@@ -85,6 +85,7 @@ struct RunState {
 // What one phase of the script trains, and how. Only the Scheduler changes it.
 struct Job {
   Job(const protocol::Enroll& first, const RunState& run);
+  Job(const Job&) = delete;  // Its situation refers to its costs.
 
   // Returns the first step before which the script may end, or 0 if it may end anywhere.
   std::uint64_t next_end(const Loop& loop) const {
