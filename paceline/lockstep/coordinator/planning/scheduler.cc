@@ -192,6 +192,9 @@ void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t u
 }
 
 void Scheduler::continue_rounds(std::uint64_t until) {
+  // The credit lacks its allowance of steps until the main worker is timed. The run may already
+  // wait for a slower worker's report of that same round, and that wait needs credit.
+  if (job_.budget.step_alone() == 0) accounting_.look_ahead();
   members_.end_epochs(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
   calibrate_newcomers();
   if (is_anybody_due()) rounds_.drain();

@@ -28,6 +28,17 @@ TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
 }
 
+TEST_F(SchedulerTest, TheRoundThatTimesTheMainWorkerHasCreditToWaitForTheOthers) {
+  scheduler.begin_rounds(best, 10);
+  job.budget.record({.elapsed = 1});  // The first audit has used up the allowance of seconds.
+  ASSERT_EQ(job.budget.grace(), 0);
+  for (int step = 0; step < 2; ++step)
+    run.step_times.observe(kMain, {.units = 12, .step_nanoseconds = 3'000'000'000}, 1,
+                           Traffic::Nothing);
+  scheduler.continue_rounds(10);
+  EXPECT_GT(job.budget.grace(), 0.5);
+}
+
 TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
   using enum protocol::Finding::Effect;
   for (const WorkerId worker : run.roster.present()) {
