@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/random.h"
+#include "paceline/cluster/restarts.h"
 #include "tests/fixtures/cluster/testing.h"
 
 namespace paceline::core::agent {
