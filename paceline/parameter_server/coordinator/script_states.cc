@@ -1,5 +1,7 @@
 #include "paceline/parameter_server/coordinator/script_states.h"
 
+#include <algorithm>
+
 #include "paceline/base/text.h"
 
 namespace paceline::core::ps {
@@ -8,6 +10,7 @@ namespace {
 // A script answers between two steps. The wait is short, because a scheduler that stops the run
 // allows only seconds for saving the weights.
 constexpr Duration kScriptStateTimeout = std::chrono::seconds(5);
+constexpr Duration kMaxStepWait = std::chrono::seconds(10);
 
 }  // namespace
 
@@ -55,7 +58,7 @@ void ScriptStates::tick() {
   if (!fetch_) return;
   if (!roster_.is_current(fetch_->worker, fetch_->incarnation)) return fetch_.reset();
   const Duration step = stats_.workers[fetch_->worker.value].compute;
-  if (out_.now() - fetch_->heard <= kScriptStateTimeout + 2 * step) return;
+  if (out_.now() - fetch_->heard <= kScriptStateTimeout + std::min(2 * step, kMaxStepWait)) return;
   fetch_.reset();
   // While the run goes on, the late answer serves the next checkpoint.
   out_.log(stats_.phase == Phase::Finishing ? Level::Warning : Level::Info,
