@@ -76,6 +76,7 @@ class _Script:
     size_time: float = float("-inf")
     steps_alone: int = 0
     step_counter: RemovableHandle | None = None
+    accelerated_optimizers: int = 0  # Optimizers that Accelerate had prepared at the last `steps()` without a run.
 
 
 _script = _Script()
@@ -558,8 +559,11 @@ def steps() -> int:
 def _steps_alone() -> int:
     """A script for Accelerate needs no `prepare`, so this may be its first call."""
     optimizers, schedulers = saved_steps.prepared_alone()
-    if optimizers and not _script.step_counter:
-        _count_steps_of(optimizers[-1])
+    if len(optimizers) > _script.accelerated_optimizers:  # As in a run, a new optimizer begins a new training.
+        if _script.accelerated_optimizers or not _script.step_counter:
+            _script.steps_alone = 0
+            _count_steps_of(optimizers[-1])
+    _script.accelerated_optimizers = len(optimizers)
     return max(_script.steps_alone, saved_steps.steps_in(optimizers, schedulers))
 
 

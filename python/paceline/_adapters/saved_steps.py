@@ -8,7 +8,6 @@ begins in too early an epoch. The file then has both counts, so that the resumed
 
 from __future__ import annotations
 
-import functools
 import gc
 import json
 import pathlib
@@ -25,6 +24,8 @@ from paceline._step.session import Session
 
 _FILE = "paceline.json"
 _MAX_JSON_BYTES = 1 << 16
+
+_accelerators: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 def write(folder: pathlib.Path, session: Session) -> None:
@@ -60,7 +61,8 @@ def resume(folder: pathlib.Path, accelerator: object, session: Session) -> None:
         return session.count_from(steps)
     text = f"paceline: {folder} has {steps} steps, but the script has saved it as step {loop_steps}"
     if session.settings.policy and not session.has_joined:
-        logger.warning("%s. The run goes on after step %d, and its loop passes the epochs in between without training", text, steps)
+        passing = "The run assumes that the script chooses its first epoch by that step, and passes the epochs in between without training"
+        logger.warning("%s. %s. If the script stores its epoch, delete %s and start again", text, passing, folder / _FILE)
     else:
         logger.warning("%s. A loop that goes on from that count makes %d steps too many", text, steps - loop_steps)
     session.count_from(steps, loop_steps)
@@ -77,11 +79,8 @@ def steps_in(optimizers: Sequence[Optimizer], schedulers: Sequence[object]) -> i
 
 def prepared_alone() -> tuple[list[Optimizer], list[object]]:
     """Returns the optimizers and schedulers that Accelerate has prepared. Without a run, Paceline has no hook that would tell it."""
-    found = (_compat.optimizers_and_schedulers_of(accelerator) for accelerator in _accelerators())
+    accelerate = sys.modules.get("accelerate")
+    if accelerate and accelerate.state.is_initialized() and not _accelerators:  # The search takes a tenth of a second.
+        _accelerators.update(one for one in gc.get_objects() if issubclass(type(one), accelerate.Accelerator))
+    found = (_compat.optimizers_and_schedulers_of(accelerator) for accelerator in _accelerators)
     return next((prepared for prepared in found if prepared[0]), ([], []))
-
-
-@functools.cache  # The search takes a tenth of a second.
-def _accelerators() -> weakref.WeakSet[object]:
-    kind = getattr(sys.modules.get("accelerate"), "Accelerator", None)
-    return weakref.WeakSet(one for one in gc.get_objects() if issubclass(type(one), kind)) if kind else weakref.WeakSet()

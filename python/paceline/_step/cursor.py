@@ -392,7 +392,9 @@ class Cursor:
         progress = self.progress
         epochs, index = divmod(progress.step, epoch_steps)
         progress.epoch += epochs - own_steps // epoch_steps
-        progress.epoch_start, self.run_epoch = progress.step - index, progress.epoch
+        progress.epoch_start = progress.step - index
+        # As after a restore, the weights at an epoch's start are those with which the epoch before has ended. The script may save them.
+        self.run_epoch = progress.epoch if index else progress.epoch - 1
 
     def forget_run_epoch(self) -> None:
         """The run has named its epoch to a script in an earlier phase. The next request brings the answer for the new phase."""

@@ -35,8 +35,12 @@ class OwnCounter(Watcher):
         self._setup, self._backend, self._cursor = setup, backend, cursor
         self._ended_steps = setup.own_steps
         self._open: Step | None = None
+        self._has_seen_end = False  # Whether a loop has ended at the end of the schedule.
         if setup.settings.is_main_now:
             backend.report(Effect.NOTE, "own_counter", _warning())
+            if 0 < setup.own_steps < cursor.progress.step:
+                text = f"the run has assumed that the resumed script chose its first epoch by its own count of {setup.own_steps} steps"
+                backend.report(Effect.UNCHECKED, "passed_epochs", f"{text}. If it has stored its epoch, some epochs were not trained")
 
     @property
     def steps(self) -> int:
@@ -57,7 +61,10 @@ class OwnCounter(Watcher):
     def end_loop(self) -> None:
         progress = self._cursor.progress
         is_whole_epoch = progress.step == progress.epoch_start + self._setup.epoch_steps
-        if self._cursor.is_past_schedule and not is_whole_epoch and self._setup.settings.is_main_now:
+        # A schedule that ends with the last epoch has cut nothing short. But a cyclic one may end with an earlier epoch.
+        is_cut_short = self._has_seen_end or not is_whole_epoch
+        self._has_seen_end = self._cursor.is_past_schedule
+        if self._cursor.is_past_schedule and is_cut_short and self._setup.settings.is_main_now:
             text = f"the learning-rate schedule has ended at step {progress.updates}, so the run has ended the script's loop there"
             report_unchecked(self._backend, "schedule_end", f"{text}. To train on, {_DECLARATION}")
 
