@@ -68,11 +68,11 @@ def _check_sharing(shared):
 
 
 def _check_resume(shared):
-    """The main script's counts only grow, also from one command to the next."""
+    """The main script's state only grows. Its step may go back, if a stop has dropped the batch of a slower worker."""
     own = _batches_of(shared, 0)
     first = [batch for batch in own if batch["command"] == 0]
     second = [batch for batch in own if batch["command"] == 1]
-    for name in ("step", "scale", "averaged") if first and second else ():
+    for name in ("scale", "averaged") if first and second else ():
         if second[0].get(name, 0) < first[-1].get(name, 0):
             yield f"the resume has set `{name}` back from {first[-1][name]} to {second[0][name]}"
 
