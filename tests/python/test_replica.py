@@ -101,6 +101,21 @@ def test_state_that_fits_is_loaded(name):
     torch.testing.assert_close(second.state_dict()["state"], first.state_dict()["state"], rtol=0, atol=0, check_stride=name == "AdamW")
 
 
+class KeepsFirstWeights(torch.optim.SGD):
+    """Like Prodigy, it keeps only a scalar for a parameter that begins as zeros."""
+
+    def step(self):
+        for parameter in self.param_groups[0]["params"]:
+            self.state[parameter].setdefault("first", parameter.detach().clone() if parameter.any() else torch.zeros(()))
+
+
+def test_state_may_be_smaller_for_a_parameter_that_began_as_zeros():
+    first, second = (KeepsFirstWeights([nn.Parameter(torch.full([3], value)) for value in (0.0, 1.0)]) for _ in range(2))
+    first.step()
+    state.load_optimizer(second, travelled(first.state_dict()))
+    torch.testing.assert_close(second.state_dict()["state"], first.state_dict()["state"])
+
+
 FORGERIES = {
     "short": lambda own: own[0].update(exp_avg=torch.zeros(1)),
     "scalar": lambda own: own[0].update(exp_avg=torch.zeros(())),

@@ -322,17 +322,30 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         group.update({key: mine[key] for key in MACHINE_OPTIONS if key in mine})
     parameters = [(group, tensor) for group in optimizer.param_groups for tensor in group["params"]]
     layouts: dict[object, dict[str, Any]] = {}
+
+    def layout_of(group: dict[str, Any], parameter: torch.Tensor, first_value: float) -> dict[str, Any]:
+        kind = id(group), parameter.shape, parameter.dtype, first_value
+        if kind not in layouts:
+            layouts[kind] = _state_after_a_step(optimizer, group, parameter, first_value)
+        return layouts[kind]
+
     kept_types = []
     for number, values in received["state"].items():
         if number not in range(len(parameters)):
             raise ValueError(f"the optimizer has no parameter {number}")
         group, parameter = parameters[number]
-        if (kind := (id(group), parameter.shape, parameter.dtype)) not in layouts:
-            layouts[kind] = _state_after_a_step(optimizer, group, parameter)
-        _check(number, values, layouts[kind], parameter if group.get("fused") else None)
-        kept_types += [
-            (parameter, key, values[key], template.dtype) for key, template in layouts[kind].items() if values and torch.is_tensor(template)
-        ]
+        fused = parameter if group.get("fused") else None
+        try:
+            layout = layout_of(group, parameter, first_value=1)
+            _check(number, values, layout, fused)
+        except ValueError:  # An optimizer may keep less for a parameter that began as zeros, as half of a LoRA adapter does.
+            layout = layout_of(group, parameter, first_value=0)
+            if not layout:
+                raise
+            _check(number, values, layout, fused)
+        for key, template in layout.items():
+            if values and torch.is_tensor(template):
+                kept_types.append((parameter, key, values[key], template.dtype))
     groups = optimizer.param_groups
     if getattr(optimizer, "is_paged", False) and hasattr(optimizer, "init_state"):
         _load_paged(optimizer, received)
@@ -415,13 +428,13 @@ def _check(number: int, values: dict[str, Any], expected: dict[str, Any], fused:
             raise ValueError(f"parameter {number} is at step {float(value)}")
 
 
-def _state_after_a_step(optimizer: Optimizer, group: dict[str, Any], parameter: torch.Tensor) -> dict[str, Any]:
+def _state_after_a_step(optimizer: Optimizer, group: dict[str, Any], parameter: torch.Tensor, first_value: float) -> dict[str, Any]:
     """Returns the state that the optimizer keeps for such a parameter, without its data. The result is empty if that is unknown.
 
-    An optimizer creates its state in its first step. So a copy of it, without hooks, makes one step on a dummy.
+    An optimizer creates its state in its first step. So a copy of it, without hooks, makes one step on a dummy full of `first_value`.
     """
     try:
-        dummy = torch.ones_like(parameter, requires_grad=True)
+        dummy = torch.full_like(parameter, first_value, requires_grad=True)
         dummy.grad = torch.ones_like(dummy)
         options = copy.deepcopy({key: value for key, value in group.items() if key not in ("params", "param_names")})
         trial = object.__new__(type(optimizer))
