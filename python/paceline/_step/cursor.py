@@ -578,8 +578,11 @@ class Cursor:
         """Fills a window of a script's own loop up to `count` iterations.
 
         The dummies come last, which moves the real batches to other positions. So the audit detects a loop that picks data by position.
+        A loop that follows its windows needs them only until an audit has passed. On a slow worker they take most of an audit's time.
         """
         if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
+            return iterations
+        if self.follows_windows and self.rule.has_passed_audit:
             return iterations
         iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (count - len(iterations))
         return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
