@@ -103,7 +103,7 @@ if environment.settings:
     importlib.import_module("paceline._adapters.trackers").share_runs(environment.settings)
     importlib.import_module("paceline._state.instances").install()
     importlib.import_module("paceline._patches.torchrun").install()
-    importlib.import_module("paceline._step.session").share_files(environment.settings)
+    importlib.import_module("paceline._step.session").shared_files().install()
 
 
 def __dir__() -> list[str]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import re
 import sys
 import weakref
@@ -30,6 +31,21 @@ def to_torch(_: ModuleType) -> None:
 
     assert environment.settings
     UnattachedWatch(environment.settings, is_attached).install()
+
+
+def to_safetensors(module: ModuleType) -> None:
+    """Gives the files of a script's own loop the rules of `torch.save`. A `Trainer` and Lightning know when to save."""
+    process = os.getpid()
+
+    def save_file(original: Callable[..., None], tensors: object, filename: object, *args: object, **kwargs: object) -> None:
+        from paceline._step.session import current, shared_files
+
+        if os.getpid() == process and current().has_joined and current().setup.has_own_loop:
+            shared_files().save(original, tensors, filename, *args, **kwargs)
+        else:
+            original(tensors, filename, *args, **kwargs)
+
+    _patches.SAFETENSORS.wrap(module, "save_file", save_file)
 
 
 def to_fsdp(module: ModuleType) -> None:

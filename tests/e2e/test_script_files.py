@@ -1,5 +1,6 @@
 """The result of a run is the main worker's model, whatever the other workers have saved."""
 
+import pytest
 from conftest import run_script
 
 NUMBERED_FOLDER = """
@@ -55,3 +56,29 @@ def test_the_run_renames_stale_files_and_copies_in_other_folders(tmp_path):
     assert renamed == ["train/best.pt.worker1", "train/idle.pt.worker1"], done.stderr
     assert "The result is train-2/best.pt, not train/best.pt. With --main-first" in done.stderr
     assert done.returncode != 0 and "the script did not train through Paceline" in done.stderr
+
+
+SAFETENSORS = """
+import sys, paceline, torch
+from safetensors.torch import save_file
+
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(4, 2), 2))
+for epoch in range(int(sys.argv[1])):
+    for batch in loader:
+        model(batch).sum().backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    save_file(model.state_dict(), f"epoch{epoch}.safetensors")
+"""
+
+
+@pytest.mark.full
+def test_a_resumed_script_keeps_the_safetensors_of_the_epochs_that_it_passes(tmp_path):
+    (script := tmp_path / "train.py").write_text(SAFETENSORS)
+    assert run_script(script, 2, cwd=tmp_path).returncode == 0
+    first = (tmp_path / "epoch0.safetensors").read_bytes()
+    resumed = run_script(script, 3, options=["--resume", "latest"], cwd=tmp_path)
+    assert resumed.returncode == 0 and (tmp_path / "epoch2.safetensors").exists(), resumed.stderr
+    assert (tmp_path / "epoch0.safetensors").read_bytes() == first

@@ -74,6 +74,7 @@ def describe() -> list[dict[str, str]]:
 
 IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_module", "The run attaches without a line in the script.")
 SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
+SAFETENSORS = Patch("torch", "safetensors.torch", "save_file", "A resumed script would replace the files of the epochs that it passes.")
 WRITE_BYTES = Patch("python", "pathlib.Path", "write_bytes", "A script may give torch.save a buffer, and write the file itself.")
 EXIT = Patch("python", "sys", "exit", "Python tells no exit handler whether the script has failed.")
 RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for a port. No hook replaces a scheme.")

@@ -16,6 +16,7 @@ from types import ModuleType, TracebackType
 _HOOKS = {
     "torch": "to_torch",
     "torch.distributed.fsdp": "to_fsdp",
+    "safetensors.torch": "to_safetensors",
     "deepspeed": "to_deepspeed",
     "transformers.training_args": "to_training_arguments",
     "transformers.trainer": "to_trainer",

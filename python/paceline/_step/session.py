@@ -617,10 +617,12 @@ def current() -> Session:
     return session
 
 
-def share_files(settings: Settings) -> None:
-    """Lets all workers call `torch.save` with one path."""
+@functools.cache
+def shared_files() -> files.SharedFiles:
+    """Returns what lets all workers save to one path. Call it only if `environment.settings` is set."""
 
     def is_trained() -> bool:
         return current().has_joined and bool(current().replica.trained_sample())
 
-    files.SharedFiles(settings, saving.board, lambda: (current().moment, current().cursor.is_behind), is_trained).install()
+    assert environment.settings
+    return files.SharedFiles(environment.settings, saving.board, lambda: (current().moment, current().cursor.is_behind), is_trained)
