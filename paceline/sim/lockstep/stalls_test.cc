@@ -55,7 +55,7 @@ double longest_step_on_first_host(const Outcome& outcome, Time after) {
 
 TEST(Stalls, KeepEveryPromise) {
   std::size_t stalls = 0;
-  for (std::uint64_t seed = 1; seed <= 50; ++seed) {
+  for (std::uint64_t seed = 1; seed <= 70; ++seed) {
     const Outcome outcome = run(draw_rough(seed));
     EXPECT_EQ(outcome.failure, "") << "again: paceline-swarm --rough --verbose --seed " << seed;
     if (outcome.stats.lockstep) stalls += outcome.stats.lockstep->stalls.size();
