@@ -59,7 +59,8 @@ def audit(job, cards, count):
                 job.loss_of(*batch).backward()
                 optimizer.step()
 
-    command = [BIN / "audit_judge", str(job.batch), str(batch_norm.first_min_samples(FlatModel([job.model]), is_audited=True))]
+    # A run restarts its audit when it learns batch norm's minimum. This judge cannot, so it gets the minimum for one pixel at once.
+    command = [BIN / "audit_judge", str(job.batch), str(batch_norm.first_min_samples(FlatModel([job.model]), is_audited=False))]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as judge:
         run.train(script, 1)
     return results

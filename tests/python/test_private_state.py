@@ -78,6 +78,7 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
 
 
 def test_a_script_without_private_state_gets_no_warning_if_the_main_worker_skips_steps(monkeypatch):
+    instances._alive.clear()  # Earlier tests leave their averages behind.
     kinds, session = [], sparse_session([0, 2])
     monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *rest: kinds.append(kind))
     session.add(model := nn.Linear(4, 4), optimizer := SGD(model.parameters(), 0.1))
