@@ -60,6 +60,7 @@ nav:
       - tutorial/fine-tune.md
       - how-to/pytorch.md
       - Six examples: how-to/examples.md
+      - Applications: how-to/applications.md
       - how-to/two-gpus.md
       - how-to/machines.md
       - how-to/networks.md

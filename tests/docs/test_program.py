@@ -82,7 +82,8 @@ def test_commands_and_options_exist(page, command, output):
     at = next(i for i, word in enumerate(words) if word.split("/")[-1] == "paceline")
     rest = []
     for word in words[at + 1 :]:
-        if word in {"|", ";", "&&", "--", "trl"} or word.endswith(".py"):  # A program's own options follow its name.
+        # A program's own options follow its name.
+        if word in {"|", ";", "&&", "--", "trl", "swift", "llamafactory-cli"} or word.endswith(".py"):
             break
         rest.append(word.rstrip(";"))
     if not rest or rest[0].startswith("--"):
