@@ -83,8 +83,9 @@ class Trainings:
                 _continue_training(current())
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
             Trainings._attached = None
+            current().begin_training()
+            current().compare_frozen(self.without_copies(objects))  # It comes first, because `_prepare` may join the run.
             self._prepare(loader, *objects)
-            current().compare_frozen(self.without_copies(objects))
             Trainings._attached = current().components
             usual = type(loader).__iter__
             self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.
