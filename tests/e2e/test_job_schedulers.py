@@ -277,7 +277,7 @@ def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
             CUDA_VISIBLE_DEVICES="0,1,2,3",
         )
         done = subprocess.run(
-            [BIN / "paceline", "run", "-np", "1", "--resume", "auto", "gpus.py", word],
+            [BIN / "paceline", "run", "-np", "1", "--min-machines", "1", "--resume", "auto", "gpus.py", word],
             cwd=tmp_path,
             env=variables,
             stdout=subprocess.PIPE,
