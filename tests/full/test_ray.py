@@ -6,6 +6,7 @@ import pathlib
 import runpy
 import subprocess
 import sys
+import uuid
 
 import launched_models
 import pyarrow.fs
@@ -46,11 +47,17 @@ print("steps:", trainer.state.global_step)
 """
 
 
+class LocalCluster(Cluster):
+    def add_node(self, **options):
+        """A node deletes the job's folder before it unpacks it. Real nodes share no disk, so each one gets its own place."""
+        return super().add_node(runtime_env_dir_name=f"resources-{uuid.uuid4().hex[:8]}", **options)
+
+
 @pytest.fixture
 def cluster(monkeypatch, tmp_path):
     monkeypatch.setenv("PYTHONPATH", str(BIN.parent / "python"))
     monkeypatch.setenv("RAY_worker_niceness", "0")
-    cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
+    cluster = LocalCluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
     (tmp_path / "project").mkdir()
     yield cluster
     ray.shutdown()
