@@ -19,6 +19,7 @@ import os
 import pathlib
 import sys
 import time
+import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -76,7 +77,8 @@ class _Script:
     size_time: float = float("-inf")
     steps_alone: int = 0
     step_counter: RemovableHandle | None = None
-    accelerated_optimizers: int = 0  # Optimizers that Accelerate had prepared at the last `steps()` without a run.
+    # Without a run: the optimizers that are known, and whether `steps()` counts the steps of each.
+    is_counted: weakref.WeakKeyDictionary[torch.optim.Optimizer, bool] = dataclasses.field(default_factory=weakref.WeakKeyDictionary)
 
 
 _script = _Script()
@@ -190,6 +192,8 @@ def prepare(
         _prepare_loop(objects, accumulation)
     else:
         _script.steps_alone = 0
+        for earlier in saved_steps.prepared_alone()[0]:
+            _script.is_counted.setdefault(earlier, False)
         for component in objects:
             if isinstance(optimizer := getattr(component, "optimizer", component), torch.optim.Optimizer):
                 _count_steps_of(optimizer)
@@ -303,6 +307,7 @@ def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
     if _script.step_counter:
         _script.step_counter.remove()
     _script.step_counter = optimizer.register_step_post_hook(count)
+    _script.is_counted.update(dict.fromkeys(_script.is_counted, False) | {optimizer: True})
 
 
 def register_average(average: Any) -> None:
@@ -559,11 +564,13 @@ def steps() -> int:
 def _steps_alone() -> int:
     """A script for Accelerate needs no `prepare`, so this may be its first call."""
     optimizers, schedulers = saved_steps.prepared_alone()
-    if len(optimizers) > _script.accelerated_optimizers:  # As in a run, a new optimizer begins a new training.
-        if _script.accelerated_optimizers or not _script.step_counter:
-            _script.steps_alone = 0
-            _count_steps_of(optimizers[-1])
-    _script.accelerated_optimizers = len(optimizers)
+    if not optimizers:
+        return _script.steps_alone
+    if optimizers[-1] not in _script.is_counted:  # As in a run, a new optimizer begins a new training.
+        _script.steps_alone = 0
+        _count_steps_of(optimizers[-1])
+    if not _script.is_counted[optimizers[-1]]:  # It belongs to an earlier training, for example in a notebook.
+        return _script.steps_alone
     return max(_script.steps_alone, saved_steps.steps_in(optimizers, schedulers))
 
 

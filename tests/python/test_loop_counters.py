@@ -170,6 +170,19 @@ def test_a_loop_without_a_loader_steps_after_its_backward_passes():
     assert [model(torch.ones(1)).backward() or paceline.should_step() for _ in range(4)] == [False, True] * 2
 
 
+def test_steps_alone_forgets_an_earlier_training_under_accelerate(monkeypatch):
+    model = nn.Linear(1, 1)
+    earlier, later = torch.optim.Adam(model.parameters()), torch.optim.SGD(model.parameters())
+    monkeypatch.setattr(api.saved_steps, "prepared_alone", lambda: ([earlier], []))
+    model(torch.ones(1)).backward()
+    for _ in range(3):
+        earlier.step()
+    assert paceline.steps() == 3
+    paceline.prepare(model, later)
+    later.step()
+    assert paceline.steps() == 1
+
+
 EVENTS = {
     "nothing": lambda: FakeRun(lambda step: [5, 3]),
     "repeat": lambda: FakeRun(lambda step: [5, 3], aborts={1: 0, 9: 0}),
