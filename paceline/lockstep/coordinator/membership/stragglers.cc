@@ -174,7 +174,8 @@ void Stragglers::begin_stall(const Wait& wait) {
   const Time since = timer_ && timer_->wait == wait ? timer_->since : now;
   expiry_ = {since + kJitterLifetime, run_.progress.step() + kJitterSteps};
   Stall stall{.at = since - run_.progress.started(), .step = run_.progress.step()};
-  stall.cost = (now - since + from_seconds(longest_work(wait))) / std::ssize(wait.awaited);
+  const Duration lost_work = wait.is_in_step ? from_seconds(longest_work(wait)) : Duration{};
+  stall.cost = (now - since + lost_work) / std::ssize(wait.awaited);
   for (const auto& [worker, worked] : wait.ready) {
     run_.metrics.count_wait(worker, now - since, wait.awaited.size());
     if (stall.substitutes.size() < kMaxSubstitutes) stall.substitutes.push_back(worker);

@@ -29,6 +29,13 @@ TEST_F(StragglersTest, WaitsAboutAsLongAsGoingOnWouldCostUnlessItNeedsTheWorker)
   EXPECT_EQ(milliseconds_waited(), 1000);
 }
 
+TEST_F(StragglersTest, OnlyAnAbortedStepCountsAsLostWork) {
+  stragglers.begin_stall({.ready = {{kMain, 2}}, .awaited = {kSecond}});
+  stragglers.begin_stall({.ready = {{kMain, 2}}, .awaited = {kThird}, .is_in_step = true});
+  EXPECT_EQ(run.stats_of(kSecond).late.cost, seconds(0));
+  EXPECT_EQ(run.stats_of(kThird).late.cost, seconds(2));
+}
+
 TEST_F(StragglersTest, ANearMissLengthensTheWaitsOnlyForAWhile) {
   for (const WorkerId worker : run.roster.present()) measure(worker);
   job.plan.step_seconds = 0.04;
