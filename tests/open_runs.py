@@ -125,7 +125,10 @@ class OpenRun:
         """Waits until host i has seen each of these workers make the given number of further steps."""
 
         def steps():
-            made = {worker["rank"]: worker["steps"] for worker in self.status(i).get("workers", [])}
+            status = self.status(i)
+            if status.get("phase") == "waiting":  # A host without a leader shows old counts, so old steps would count as new.
+                return []
+            made = {worker["rank"]: worker["steps"] for worker in status.get("workers", [])}
             return [made[rank] for rank in ranks] if made.keys() >= set(ranks) else []
 
         before = self.wait_for(f"the workers {ranks}", steps)

@@ -290,7 +290,7 @@ def test_only_one_side_of_a_cut_trains_when_a_host_changes_sides(hosts, tmp_path
         assert run.status(i)["phase"] == "waiting"
         assert not (run.run_folder(i) / "logs/coordinator-0.log").exists()
     hosts.heal()
-    run.wait_for_steps(4, range(5))
+    run.wait_for_steps(0, range(5))  # The leader must have all hosts back, because it does not wait for a lost host at the end.
     run.ask(0, "stop")
     assert run.exit_codes(0, 1, 2, 3, 4) == [143, 0, 0, 0, 0]
 
