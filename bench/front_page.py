@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Writes the README's first table. It measures nothing, and copies each figure from the table that the figure links to.
+"""Writes the README's first table.
+
+It measures nothing, and copies each figure from the table that the figure links to.
 
 `make bench` calls this script.
 """

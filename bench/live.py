@@ -1,6 +1,7 @@
 """Starts live runs for the benchmarks, on this machine or on hosts that are network namespaces of it.
 
-With BENCH_LOGS=1 in the environment, a benchmark also prints what its runs have said. BUILD_BIN names the programs of another build.
+With BENCH_LOGS=1 in the environment, a benchmark also prints what its runs have said. BUILD_BIN names the programs of
+another build.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ from collections.abc import Callable, Iterator, Sequence
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 PACELINE = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve() / "paceline"
-ENVIRONMENT = os.environ | {"PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"}
+ENVIRONMENT = os.environ | {
+    "PATH": f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}",
+    "OMP_NUM_THREADS": "1",
+}
 DEADLINE = 1800  # Limit of every wait, in seconds.
 NO_TAKEOVER = ["--set", "sync.take_over=false"]  # For scripts that count or time the iterations of their loop.
 FORCE_SHARING = ["--set", "sync.force_sharing=true"]  # All workers share exact steps, even if one alone is faster.
@@ -43,7 +47,23 @@ def limit(space: str, device: str, megabits: float, queue: str) -> None:
     if not megabits:
         return
     burst = max(4096, int(megabits * 320))  # The bytes of 2.5 ms.
-    call("tc", "-n", space, "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{megabits}mbit", "burst", burst, "latency", queue)
+    call(
+        "tc",
+        "-n",
+        space,
+        "qdisc",
+        "add",
+        "dev",
+        device,
+        "root",
+        "tbf",
+        "rate",
+        f"{megabits}mbit",
+        "burst",
+        burst,
+        "latency",
+        queue,
+    )
 
 
 def connect(names: Sequence[str], megabits: float, queue: str = "200ms") -> None:
@@ -81,7 +101,10 @@ def process(*words: object, **options: object) -> Iterator[subprocess.Popen]:
 
 @contextlib.contextmanager
 def hosts(count: int, megabits: float) -> Iterator[list[list[str]]]:
-    """Gives, for each host, the words that start a program on it. This needs root. With 0 megabits the links have no limit."""
+    """Gives, for each host, the words that start a program on it.
+
+    This needs root. With 0 megabits the links have no limit.
+    """
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
         names = [f"{folder.name}-{number}" for number in range(count + 1)]
@@ -132,14 +155,19 @@ def new_folder(name: str, keep_in: pathlib.Path | None = None) -> Iterator[pathl
 
 
 def train_plain(script: Sequence[object], hosts: Sequence[Sequence[object]], base: pathlib.Path) -> dict:
-    """Runs a script on each host without Paceline. Several hosts get the variables of torch.distributed. Returns the first report."""
+    """Runs a script on each host without Paceline.
+
+    Several hosts get the variables of torch.distributed. Returns the first report.
+    """
     group = ["MASTER_ADDR=10.78.0.1", "MASTER_PORT=29500", "GLOO_SOCKET_IFNAME=eth0", f"WORLD_SIZE={len(hosts)}"]
     with contextlib.ExitStack() as stack:
         children = []
         for rank, host in enumerate(hosts):
             (base / str(rank)).mkdir()
             variables = [*group, f"RANK={rank}"] if len(hosts) > 1 else []
-            children.append(stack.enter_context(process(*host, "env", *variables, sys.executable, *script, cwd=base / str(rank))))
+            children.append(
+                stack.enter_context(process(*host, "env", *variables, sys.executable, *script, cwd=base / str(rank)))
+            )
         if children[0].wait(DEADLINE):
             sys.exit(f"{' '.join(children[0].args)} has failed.")
     return json.loads((base / "0/result.json").read_text())
@@ -156,12 +184,17 @@ def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict
             log = stack.enter_context((folder / "log").open("w"))
             command = [*machine.prefix, PACELINE, *words, "-np", machine.workers, *machine.options, *run.script]
             environment = ENVIRONMENT | {"BENCH_FOLDER": str(base)}
-            children[folder] = stack.enter_context(process(*command, cwd=folder, env=environment, stdout=log, stderr=log))
+            children[folder] = stack.enter_context(
+                process(*command, cwd=folder, env=environment, stdout=log, stderr=log)
+            )
 
         def are_sound() -> bool:
             for folder, child in children.items():
                 if child.poll():
-                    sys.exit(f"{(folder / 'log').read_text()[-4000:]}\n{' '.join(child.args)} ended with {child.returncode}.")
+                    sys.exit(
+                        f"{(folder / 'log').read_text()[-4000:]}\n{' '.join(child.args)} ended with "
+                        f"{child.returncode}."
+                    )
             return True
 
         firsts = [base / str(number) for number in range(len(runs))]
@@ -181,7 +214,8 @@ def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict
         if os.environ.get("BENCH_LOGS"):
             print(*((folder / "log").read_text() for folder in children), sep="\n", file=sys.stderr)
         return [
-            json.loads((first / "result.json").read_text()) | {"summary": json.loads((first / "runs/latest/summary.json").read_text())}
+            json.loads((first / "result.json").read_text())
+            | {"summary": json.loads((first / "runs/latest/summary.json").read_text())}
             for first in firsts
         ]
 
@@ -189,7 +223,10 @@ def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict
 def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
     """Returns a Markdown table. Floats get two decimals."""
     lines = [head, ["---"] * len(head), *rows]
-    return "\n".join("| " + " | ".join(f"{cell:.2f}" if isinstance(cell, float) else str(cell) for cell in line) + " |" for line in lines)
+    return "\n".join(
+        "| " + " | ".join(f"{cell:.2f}" if isinstance(cell, float) else str(cell) for cell in line) + " |"
+        for line in lines
+    )
 
 
 def publish(page: str, name: str, text: str) -> None:

@@ -1,8 +1,8 @@
 """Classifies pictures, with validation, a learning-rate schedule and checkpoints.
 
-    python examples/fashion_mnist.py --epochs 5
-    paceline run -np 4 examples/fashion_mnist.py --epochs 5
-    paceline run -np 2 examples/fashion_mnist.py --epochs 8 --resume fashion_mnist.pt
+python examples/fashion_mnist.py --epochs 5
+paceline run -np 4 examples/fashion_mnist.py --epochs 5
+paceline run -np 2 examples/fashion_mnist.py --epochs 8 --resume fashion_mnist.pt
 """
 
 import argparse
@@ -60,7 +60,9 @@ def main():
         for _ in range(begin * len(loader)):
             scheduler.step()
 
-    model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
+    model, optimizer, loader, scheduler = paceline.prepare(
+        model, optimizer, loader, scheduler, depends_on_iteration_count=False
+    )
 
     for epoch in paceline.epochs(begin, args.epochs):
         model.train()

@@ -33,8 +33,9 @@ def main():
     args = parser.parse_args()
 
     transformers.set_seed(1)
-    config = transformers.DistilBertConfig(vocab_size=WORDS, max_position_embeddings=16, dim=64, hidden_dim=128,
-                                           n_layers=2, n_heads=2, num_labels=2)
+    config = transformers.DistilBertConfig(
+        vocab_size=WORDS, max_position_embeddings=16, dim=64, hidden_dim=128, n_layers=2, n_heads=2, num_labels=2
+    )
     model = transformers.DistilBertForSequenceClassification(config)
     optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
     train = DataLoader(sentences(args.samples), batch_size=32, shuffle=True)
@@ -42,7 +43,9 @@ def main():
     steps = args.epochs * len(train)
     scheduler = transformers.get_linear_schedule_with_warmup(optimizer, steps // 10, steps)
 
-    model, optimizer, train, scheduler = paceline.prepare(model, optimizer, train, scheduler, depends_on_iteration_count=False)
+    model, optimizer, train, scheduler = paceline.prepare(
+        model, optimizer, train, scheduler, depends_on_iteration_count=False
+    )
 
     for epoch in range(args.epochs):
         model.train()

@@ -1,7 +1,7 @@
 """A generative adversarial network, with two models and two optimizers. It learns to draw points on a circle.
 
-    python examples/gan.py
-    paceline run -np 2 examples/gan.py
+python examples/gan.py
+paceline run -np 2 examples/gan.py
 """
 
 import argparse

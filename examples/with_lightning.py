@@ -1,7 +1,7 @@
 """An autoencoder in Lightning.
 
-    python examples/with_lightning.py
-    paceline run -np 2 examples/with_lightning.py
+python examples/with_lightning.py
+paceline run -np 2 examples/with_lightning.py
 """
 
 import argparse

@@ -1,6 +1,7 @@
 """A calm run prints at most eight lines of its own, apart from progress and losses.
 
-A busy machine adds lines, so this file lists what slowness alone can cause. Any other line counts, and so does a new one.
+A busy machine adds lines, so this file lists what slowness alone can cause. Any other line counts, and so does a new
+one.
 """
 
 import json
@@ -17,7 +18,11 @@ PROGRESS = (
     r"waiting up to \d+ s for \d+ more machine",
 )
 # Only the first plan counts.
-PLANS = (r"\d+ workers (split|share|make exact steps) ", r"worker \d.* trains alone, ", r"one worker trains without a code")
+PLANS = (
+    r"\d+ workers (split|share|make exact steps) ",
+    r"worker \d.* trains alone, ",
+    r"one worker trains without a code",
+)
 DELAYS = (
     r"stalls: ",
     r"still waiting for ",

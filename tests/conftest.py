@@ -42,7 +42,8 @@ ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 # Several tests run at once, so none of them gets a pool of threads.
 os.environ["OMP_NUM_THREADS"] = "1"
-# Many tests give a loader a local class or function. Python 3.14 would start its processes with forkserver, which pickles them.
+# Many tests give a loader a local class or function. Python 3.14 would start its processes with forkserver, which
+# pickles them.
 multiprocessing.set_start_method("fork", force=True)
 
 CONFIG = """
@@ -90,7 +91,10 @@ def scripts(request, monkeypatch):
 
 
 def endless_script(metrics=""):
-    """Returns a script that trains until it is stopped. It logs its loss, and `metrics`, which are entries of a dictionary."""
+    """Returns a script that trains until it is stopped.
+
+    It logs its loss, and `metrics`, which are entries of a dictionary.
+    """
     return f"""
 import os, pathlib, torch, paceline
 
@@ -187,7 +191,19 @@ def processes_of(folder):
 class Run:
     """One `paceline train --json`."""
 
-    def __init__(self, base, data, sync="bsp", wrap=(), ignored=(), limits=None, resume=None, program=None, hold=None, **settings):
+    def __init__(
+        self,
+        base,
+        data,
+        sync="bsp",
+        wrap=(),
+        ignored=(),
+        limits=None,
+        resume=None,
+        program=None,
+        hold=None,
+        **settings,
+    ):
         """wrap: a command around it. ignored: signals, as nohup does it. limits: of resources. resume: a run."""
         self.base = base
         base.mkdir(parents=True, exist_ok=True)
@@ -196,7 +212,8 @@ class Run:
             settings.setdefault("model__program", program)
         if resume:
             settings = resume.paths | settings
-        self.paths = {"data__path": data, "model__program": settings.get("model__program", '""')}  # A resumed run must name them again.
+        # A resumed run must name them again.
+        self.paths = {"data__path": data, "model__program": settings.get("model__program", '""')}
         if hold is not None:
             self.hold(hold)
         settings.setdefault("run.dir", str(base / "runs"))
@@ -216,7 +233,12 @@ class Run:
                 resource.setrlimit(which, (most, most))
 
         self.process = subprocess.Popen(
-            command, stdout=self.stdout, stderr=self.stderr, stdin=subprocess.DEVNULL, start_new_session=True, preexec_fn=prepare
+            command,
+            stdout=self.stdout,
+            stderr=self.stderr,
+            stdin=subprocess.DEVNULL,
+            start_new_session=True,
+            preexec_fn=prepare,
         )
 
     def hold(self, gradients):
@@ -378,13 +400,23 @@ def train(tmp_path, data):
 def build_sim_device():
     """Returns the library of the simulated accelerator. It stays in build/ until its source or PyTorch changes."""
     source, package = ROOT / "tests/device/sim_device.cc", importlib.metadata.distribution("torch")
-    library = ROOT / "build/sim_device" / f"{package.version}-{hashlib.sha256(source.read_bytes()).hexdigest()[:16]}.so"
+    library = (
+        ROOT / "build/sim_device" / f"{package.version}-{hashlib.sha256(source.read_bytes()).hexdigest()[:16]}.so"
+    )
     library.parent.mkdir(parents=True, exist_ok=True)
     with library.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not library.exists():
             folder, draft = package.locate_file("torch"), library.with_suffix(".draft")
-            options = ["-std=c++20", "-shared", "-fPIC", f"-I{folder}/include", f"-L{folder}/lib", "-lc10", "-ltorch_cpu"]
+            options = [
+                "-std=c++20",
+                "-shared",
+                "-fPIC",
+                f"-I{folder}/include",
+                f"-L{folder}/lib",
+                "-lc10",
+                "-ltorch_cpu",
+            ]
             subprocess.run(["c++", source, *options, "-o", draft], check=True)
             draft.rename(library)
     return library
@@ -432,7 +464,11 @@ def describe_run(folder):
     with contextlib.suppress(OSError, ValueError):  # The run may not have ended, and some tests damage its files.
         lines += (folder / "logs/coordinator-0.log").read_text().splitlines()[-25:]
         summary = json.loads((folder / "summary.json").read_text())
-        lines += [f"{key}: {summary[key]}" for key in ("steps", "audits", "verdict", "differences", "unchecked") if key in summary]
+        lines += [
+            f"{key}: {summary[key]}"
+            for key in ("steps", "audits", "verdict", "differences", "unchecked")
+            if key in summary
+        ]
     return "\n".join(lines)
 
 
@@ -441,14 +477,18 @@ def pytest_runtest_makereport(item):
     """Adds a failed test's last runs to its report, because CI keeps no folders."""
     report = yield
     if report.failed and report.when == "call" and (base := getattr(item, "funcargs", {}).get("tmp_path")):
-        runs = sorted(pathlib.Path(folder).parent for folder, _, files in os.walk(base) if "coordinator-0.log" in files)
+        runs = sorted(
+            pathlib.Path(folder).parent for folder, _, files in os.walk(base) if "coordinator-0.log" in files
+        )
         report.sections += [(f"run {run.relative_to(base)}", describe_run(run)) for run in runs[-3:]]
     return report
 
 
 def pytest_terminal_summary(terminalreporter):
     if not is_permitted():
-        terminalreporter.line("The tests of several hosts could not run. They need root or user namespaces.", yellow=True)
+        terminalreporter.line(
+            "The tests of several hosts could not run. They need root or user namespaces.", yellow=True
+        )
 
 
 def send(run, number=signal.SIGINT):
@@ -478,7 +518,13 @@ def paceline(tmp_path):
     def run(*words, stdin="", env=None):
         clean = {k: v for k, v in os.environ.items() if not k.startswith("PACELINE_")}
         done = subprocess.run(
-            [PACELINE, *map(str, words)], cwd=tmp_path, input=stdin, text=True, capture_output=True, timeout=180, env=clean | (env or {})
+            [PACELINE, *map(str, words)],
+            cwd=tmp_path,
+            input=stdin,
+            text=True,
+            capture_output=True,
+            timeout=180,
+            env=clean | (env or {}),
         )
         return Done(done.returncode, done.stdout, done.stderr)
 

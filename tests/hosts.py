@@ -24,7 +24,10 @@ _networks = itertools.count()
 
 @functools.cache
 def _as_root():
-    """Returns the words that run a command as root. Other users get a user namespace, which lasts as long as this process."""
+    """Returns the words that run a command as root.
+
+    Other users get a user namespace, which lasts as long as this process.
+    """
     if os.geteuid() == 0:
         return []
     hold = "mount -t tmpfs none /run && echo && exec cat"
@@ -65,7 +68,9 @@ class Hosts:
             _ip("netns", "add", self._switch)
             for i, name in enumerate(self.names):
                 _ip("netns", "add", name)
-                _ip("link", "add", "eth0", "netns", name, "type", "veth", "peer", self._ports[i], "netns", self._switch)
+                _ip(
+                    "link", "add", "eth0", "netns", name, "type", "veth", "peer", self._ports[i], "netns", self._switch
+                )
                 _ip("-n", name, "link", "set", "lo", "up")
                 self._configure(i)
             self.heal()
@@ -100,7 +105,9 @@ class Hosts:
         """Starts a command on host i, in that folder. It writes to the files `out` and `err` there."""
         folder.mkdir(parents=True, exist_ok=True)
         with (folder / "out").open("w") as out, (folder / "err").open("w") as err:
-            return self._start([*self.prefix(i), *command], cwd=folder, env=ENVIRONMENT | variables, stdout=out, stderr=err)
+            return self._start(
+                [*self.prefix(i), *command], cwd=folder, env=ENVIRONMENT | variables, stdout=out, stderr=err
+            )
 
     def pids(self, i):
         return [int(pid) for pid in _ip("netns", "pids", self.names[i]).split()]
@@ -147,7 +154,12 @@ class Hosts:
 
     def firewall(self, i, *ports):
         """Host i drops all connections from outside, except to these ports. It needs nftables."""
-        rules = [*(f"tcp dport {port} accept" for port in ports), "ct state established accept", "iif lo accept", "drop"]
+        rules = [
+            *(f"tcp dport {port} accept" for port in ports),
+            "ct state established accept",
+            "iif lo accept",
+            "drop",
+        ]
         chain = "add table inet t; add chain inet t in { type filter hook input priority 0; }"
         self.run(i, "nft", "; ".join([chain, *(f"add rule inet t in {rule}" for rule in rules)]))
 
@@ -156,13 +168,18 @@ class Hosts:
         _ip("-n", self.names[i], "link", "delete", "eth0")
         self._ports[i] = port = f"slow{i}"
         plugs = [folder / port, folder / f"eth{i}"]
-        quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}  # They end with their input.
+        # They end with their input.
+        quiet = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         for name, device, plug in zip((self._switch, self.names[i]), (port, "eth0"), plugs):
-            switch = self._start([*_as_root(), "ip", "netns", "exec", name, "vde_switch", "-s", plug, "-t", device], **quiet)
+            switch = self._start(
+                [*_as_root(), "ip", "netns", "exec", name, "vde_switch", "-s", plug, "-t", device], **quiet
+            )
             while f"{device}:" not in _ip("-n", name, "link", "show"):
                 assert switch.poll() is None, "vde_switch has ended"
                 time.sleep(0.02)  # vde_switch does not say when its device exists.
-        self._start(["wirefilter", "-v", f"{plugs[0]}:{plugs[1]}", "-d", milliseconds, "-b", int(megabits * 125_000)], **quiet)
+        self._start(
+            ["wirefilter", "-v", f"{plugs[0]}:{plugs[1]}", "-d", milliseconds, "-b", int(megabits * 125_000)], **quiet
+        )
         self._configure(i)
         self.cut([i])
 
@@ -188,6 +205,8 @@ class Hosts:
 
     def _start(self, command, **options):
         # A shell makes its background jobs ignore Ctrl+C.
-        process = subprocess.Popen(list(map(str, command)), preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL), **options)
+        process = subprocess.Popen(
+            list(map(str, command)), preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL), **options
+        )
         self._started.append(process)
         return process

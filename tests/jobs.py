@@ -48,6 +48,10 @@ def wait_for_epochs(folder):
 def check_weights(folder):
     """The job has never begun anew, and has the weights of one machine."""
     assert epochs(folder).count(0) == 1
-    subprocess.run([sys.executable, folder / "train.py", str(epochs(folder)[-1] + 1)], check=True, env=ENVIRONMENT | {"PYTHONPATH": PATH})
+    subprocess.run(
+        [sys.executable, folder / "train.py", str(epochs(folder)[-1] + 1)],
+        check=True,
+        env=ENVIRONMENT | {"PYTHONPATH": PATH},
+    )
     final = safetensors.torch.load_file(folder / "runs/latest/checkpoints/final.safetensors")
     torch.testing.assert_close(final, torch.load(folder / "alone.pt"), rtol=0, atol=1e-5)

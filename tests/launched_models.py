@@ -21,7 +21,9 @@ exec {BIN}/quick_worker "$@"
 
 
 def command(folder, *options, data="my data"):
-    """Writes the configuration, the data and the worker program into the folder, and returns the command that trains there."""
+    """Writes the configuration, the data and the worker program into the folder, and returns the command that trains
+    there.
+    """
     (folder / "run.toml").write_text(CONFIG)
     (folder / data).write_text("rows")
     (folder / "worker").write_text(WORKER)

@@ -58,7 +58,15 @@ class OpenRun:
         path = folder / ("train.py" if script else "run.toml")
         path.write_text(script or MODEL)
         self._words = ["--step-floor-ms", floor, path, folder, 1000] if script else []
-        self.start(0, "run" if script else "train", "--open", "--set", "cluster.lost_after=6", *options, *self._words or [path])
+        self.start(
+            0,
+            "run" if script else "train",
+            "--open",
+            "--set",
+            "cluster.lost_after=6",
+            *options,
+            *self._words or [path],
+        )
         self.key = self.wait_for("an invitation", lambda: re.search(r"paceline join (\S+)", self.errors(0)))[1]
 
     def start(self, i, *words, **variables):
@@ -119,22 +127,30 @@ class OpenRun:
         for log in sorted(self.run_folder(i).glob("logs/*.log")):
             count = 5 if log.name.startswith(("worker", "coordinator")) else 1
             print(*log.read_text().splitlines(keepends=True)[-count:], sep="", end="")
-        print("rank, state, steps:", [(worker["rank"], worker["state"], worker["steps"]) for worker in self.status(i).get("workers", [])])
+        print(
+            "rank, state, steps:",
+            [(worker["rank"], worker["state"], worker["steps"]) for worker in self.status(i).get("workers", [])],
+        )
 
     def wait_for_steps(self, i, ranks, count=20):
         """Waits until host i has seen each of these workers make the given number of further steps."""
 
         def steps():
             status = self.status(i)
-            if status.get("phase") == "waiting":  # A host without a leader shows old counts, so old steps would count as new.
+            # A host without a leader shows old counts, so old steps would count as new.
+            if status.get("phase") == "waiting":
                 return []
             made = {worker["rank"]: worker["steps"] for worker in status.get("workers", [])}
             return [made[rank] for rank in ranks] if made.keys() >= set(ranks) else []
 
         before = self.wait_for(f"the workers {ranks}", steps)
-        self.wait_for(f"steps of the workers {ranks}", lambda: min((a - b for a, b in zip(steps(), before)), default=0) >= count)
+        self.wait_for(
+            f"steps of the workers {ranks}", lambda: min((a - b for a, b in zip(steps(), before)), default=0) >= count
+        )
 
     def exit_codes(self, *hosts):
-        self.wait_for(f"the end of the hosts {hosts}", lambda: all(self.processes[i].poll() is not None for i in hosts))
+        self.wait_for(
+            f"the end of the hosts {hosts}", lambda: all(self.processes[i].poll() is not None for i in hosts)
+        )
         print(*(f"--- host {i}\n{self.errors(i)}" for i in hosts), sep="\n")
         return [self.processes[i].returncode for i in hosts]

@@ -57,11 +57,16 @@ def create_environment(folder, *packages):
 
 
 def check_weights(script, programs, pytorch, folder):
-    """Checks that two workers share the script's steps, and save the weights of one machine. `programs` is an environment's `bin`."""
+    """Checks that two workers share the script's steps, and save the weights of one machine.
+
+    `programs` is an environment's `bin`.
+    """
     (folder / "train.py").write_text(f"{script}assert torch.__version__.startswith('{pytorch}.')")
     subprocess.run([programs / "python", "train.py", "alone"], cwd=folder, check=True)
     options = ["-np", 2, *FORCE_SHARING, "--step-floor-ms", "150,250"]
-    done = run_script("train.py", "shared", options=options, cwd=folder, PATH=f"{programs}:{os.environ['PATH']}", PYTHONPATH="")
+    done = run_script(
+        "train.py", "shared", options=options, cwd=folder, PATH=f"{programs}:{os.environ['PATH']}", PYTHONPATH=""
+    )
     assert done.returncode == 0, done.stderr
     summary = json.loads((folder / "runs/latest/summary.json").read_text())
     assert summary["exact"] and all(summary["steps"]) and "not tested" not in done.stderr, done.stderr

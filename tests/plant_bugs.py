@@ -73,10 +73,17 @@ def main():
     arguments = parser.parse_args()
     name = arguments.file.resolve().relative_to(ROOT)
     lists = next(up / "CMakeLists.txt" for up in (ROOT / name).parents if (up / "CMakeLists.txt").exists())
-    folder = "sim" if name.is_relative_to("tests/sim") else re.search(r"paceline_module\((\w+)", lists.read_text()).group(1)
+    folder = (
+        "sim" if name.is_relative_to("tests/sim") else re.search(r"paceline_module\((\w+)", lists.read_text()).group(1)
+    )
     with tempfile.TemporaryDirectory() as temporary:
         tree = pathlib.Path(temporary)
-        subprocess.run(f"git ls-files -z --deduplicate | xargs -0 cp --parents -t '{tree}' 2>/dev/null", shell=True, cwd=ROOT, check=False)
+        subprocess.run(
+            f"git ls-files -z --deduplicate | xargs -0 cp --parents -t '{tree}' 2>/dev/null",
+            shell=True,
+            cwd=ROOT,
+            check=False,
+        )
         subprocess.run(
             [
                 "cmake",
@@ -105,7 +112,8 @@ def main():
             by = test(tree, folder)
             missed += not by
             print(
-                f"{f'found by {by}' if by else 'MISSED'}: {name}:{number + 1}: {lines[number].strip()}  ->  {planted.strip() or 'nothing'}",
+                f"{f'found by {by}' if by else 'MISSED'}: {name}:{number + 1}: "
+                f"{lines[number].strip()}  ->  {planted.strip() or 'nothing'}",
                 flush=True,
             )
     print(f"{len(bugs) - missed} of {len(bugs)} found")

@@ -29,7 +29,14 @@ class Shell:
         self.master, slave = os.openpty()
         self.resize(columns, rows)
         path = f"{BIN}:{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-        ours = {"PATH": path, "HOME": str(folder), "PS1": PROMPT + " ", "TERM": "xterm", "LANG": "C.UTF-8", "OMP_NUM_THREADS": "1"}
+        ours = {
+            "PATH": path,
+            "HOME": str(folder),
+            "PS1": PROMPT + " ",
+            "TERM": "xterm",
+            "LANG": "C.UTF-8",
+            "OMP_NUM_THREADS": "1",
+        }
 
         def take_terminal():
             fcntl.ioctl(0, termios.TIOCSCTTY, 0)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Keeps the layers: who may include whom (the table of ARCHITECTURE.md, as a dict).
 
-    tools/check_layers.py            exits 1 and names each line that breaks a rule
+tools/check_layers.py            exits 1 and names each line that breaks a rule
 """
 
 import pathlib
@@ -13,7 +13,8 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 ALGO = {"algo/sync", "algo/optim", "algo/compression"}
 PURE = ALGO | {"base", "protocol", "core"}
 LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "report", "runtime"}
-CODES = {"algo/coding", "parameter_server/push/coded"}  # The roles see them only through parameter_server/push/codes.h.
+# The roles see them only through parameter_server/push/codes.h.
+CODES = {"algo/coding", "parameter_server/push/coded"}
 MAY_INCLUDE = {
     "base": set(),
     "paceline": set(),  # The public header worker.h needs only the standard library.
@@ -47,7 +48,8 @@ TREE_PREFIX = re.compile(r"^(paceline|tests/fixtures|tests/fuzz|tests)/")
 FORBIDDEN_IN_TRAIN = re.compile(r'#include\s*[<"](fmt|google/protobuf)/')
 # Only os/ and tests call the operating system, so that a port to another one changes only os/.
 SYSTEM = re.compile(
-    r'#include\s*<((sys|linux|net|netinet|arpa)/|(unistd|fcntl|poll|signal|termios|netdb|ifaddrs|malloc|pthread)\.h)|"/(proc|sys)/')
+    r'#include\s*<((sys|linux|net|netinet|arpa)/|(unistd|fcntl|poll|signal|termios|netdb|ifaddrs|malloc|pthread)\.h)|"/(proc|sys)/'
+)
 TEST_SUPPORT = re.compile(r"(.*_test\.cc|test_.*\.h|testing\.h|raw_socket\.h)")
 # nlohmann's parser has no limits. Only base/json.cc and tests may call it.
 RAW_JSON_PARSER = re.compile(r"[jJ]son::(parse|sax_parse|accept)\(")

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Asks the linker whether the pure folders are pure: no clock, thread, socket, file, environment.
 
-    tools/check_purity.py build/release
+tools/check_purity.py build/release
 """
 
 import pathlib
@@ -10,10 +10,23 @@ import subprocess
 import sys
 
 # The modules, and the folders that build them.
-PURE = {"base": "base", "hash": "base", "json": "base",
-        "sync": "algo/sync", "coding": "algo/coding", "optim": "algo/optim", "compression": "algo/compression",
-        "protocol": "protocol", "core": "core", "ps": "parameter_server", "lockstep": "lockstep", "agent": "cluster",
-        "coded": "parameter_server/push/coded", "sim": "sim", "compare": "lab"}
+PURE = {
+    "base": "base",
+    "hash": "base",
+    "json": "base",
+    "sync": "algo/sync",
+    "coding": "algo/coding",
+    "optim": "algo/optim",
+    "compression": "algo/compression",
+    "protocol": "protocol",
+    "core": "core",
+    "ps": "parameter_server",
+    "lockstep": "lockstep",
+    "agent": "cluster",
+    "coded": "parameter_server/push/coded",
+    "sim": "sim",
+    "compare": "lab",
+}
 # Undefined symbols that a pure archive must not ask for.
 IMPURE = re.compile(
     r"steady_clock::now|system_clock::now|high_resolution_clock::now|std::random_device"
@@ -29,7 +42,9 @@ IMPURE = re.compile(
 def undefined(archive):
     output = subprocess.run(
         ["nm", "--undefined-only", "--demangle", str(archive)],
-        capture_output=True, text=True, check=True,
+        capture_output=True,
+        text=True,
+        check=True,
     ).stdout
     member = ""
     for line in output.splitlines():
@@ -43,8 +58,13 @@ def main():
     build = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "build/release")
     archives = [build / "paceline" / folder / f"libpaceline_{name}.a" for name, folder in PURE.items()]
     archives.append(build / "tests/sim/libpaceline_checked_sim.a")
-    found = [f"{archive}: {member} asks for {symbol}" for archive in archives if archive.exists()
-             for member, symbol in undefined(archive) if IMPURE.search(symbol)]
+    found = [
+        f"{archive}: {member} asks for {symbol}"
+        for archive in archives
+        if archive.exists()
+        for member, symbol in undefined(archive)
+        if IMPURE.search(symbol)
+    ]
     if found:
         print("\n".join(found))
         return 1

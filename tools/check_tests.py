@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Finds tests that nothing runs: outside every module, in a file that pytest ignores, or switched off.
 
-    tools/check_tests.py             exits 1 and names each
+tools/check_tests.py             exits 1 and names each
 """
 
 import pathlib

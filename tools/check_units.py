@@ -22,7 +22,9 @@ FUNCTION = re.compile(r"^(?!using|static_assert)[a-zA-Z\[][^=({\n]* ([a-z_][a-z_
 def problems(root):
     files = collections.defaultdict(list)  # (module, name): the files that have such a function
     private = set()
-    for path in sorted([*(root / "paceline").rglob("*.cc"), *(root / "tests/sim").rglob("*.cc"), *(root / "python").glob("*.cc")]):
+    for path in sorted(
+        [*(root / "paceline").rglob("*.cc"), *(root / "tests/sim").rglob("*.cc"), *(root / "python").glob("*.cc")]
+    ):
         if path.name.endswith("_test.cc"):
             continue
         module = next((up for up in path.parents if (up / "CMakeLists.txt").exists()), root)

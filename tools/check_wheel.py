@@ -39,8 +39,18 @@ versions = f"Python {platform.python_version()}, PyTorch {torch.__version__}"
 result = {"samples": samples, "weights": model.weight[0].tolist(), "versions": versions}
 pathlib.Path(f"{sys.argv[1]}-{paceline.rank()}.json").write_text(json.dumps(result))
 """
-# One worker would train so small a model fastest. These options make the run divide its batches, even on a busy machine.
-DIVIDE_BATCHES = ["--split-batches", "on", "--set", "sync.force_sharing=true", "--step-floor-ms", "60", "--set", "sync.take_over=false"]
+# One worker would train so small a model fastest. These options make the run divide its batches, even on a busy
+# machine.
+DIVIDE_BATCHES = [
+    "--split-batches",
+    "on",
+    "--set",
+    "sync.force_sharing=true",
+    "--step-floor-ms",
+    "60",
+    "--set",
+    "sync.take_over=false",
+]
 
 
 def run(*command, **options):
@@ -51,28 +61,58 @@ def run(*command, **options):
 def install(wheel, python, torch, environment):
     if not (environment / "bin/python").exists():
         run(python, "-m", "venv", environment)
-    pip = [environment / "bin/python", "-I", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
+    pip = [
+        environment / "bin/python",
+        "-I",
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--no-compile",
+    ]
     run(*pip, wheel, f"torch=={torch}.*")
-    run(*pip, "--force-reinstall", "--no-deps", wheel)  # A kept environment may have another build of the same version.
+    # A kept environment may have another build of the same version.
+    run(*pip, "--force-reinstall", "--no-deps", wheel)
 
 
 def check_training(environment, folder):
     # Without the caller's variables, the programs cannot find a build tree or its libraries.
-    variables = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {"PATH": "/usr/bin:/bin"}
+    variables = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {
+        "PATH": "/usr/bin:/bin"
+    }
     (folder / "train.py").write_text(SCRIPT)
-    run(environment / "bin/python", "-c", "import paceline.sim", cwd=folder, env=variables)  # It loads the compiled Python module.
+    # It loads the compiled Python module.
+    run(environment / "bin/python", "-c", "import paceline.sim", cwd=folder, env=variables)
     run(environment / "bin/python", "train.py", "alone", cwd=folder, env=variables)
-    run(environment / "bin/paceline", "run", "-np", "2", *DIVIDE_BATCHES, "train.py", "worker", cwd=folder, env=variables)
+    run(
+        environment / "bin/paceline",
+        "run",
+        "-np",
+        "2",
+        *DIVIDE_BATCHES,
+        "train.py",
+        "worker",
+        cwd=folder,
+        env=variables,
+    )
 
     alone = json.loads((folder / "alone-0.json").read_text())
     workers = [json.loads(path.read_text()) for path in sorted(folder.glob("worker-*.json"))]
     samples = [worker["samples"] for worker in workers]
     if len(workers) != 2 or not all(0 < count < alone["samples"] for count in samples):
-        sys.exit(f"check_wheel: two workers should share {alone['samples']} samples, but the workers computed {samples}")
+        sys.exit(
+            f"check_wheel: two workers should share {alone['samples']} samples, but the workers computed {samples}"
+        )
     for worker in workers:
         if not math.isclose(math.dist(worker["weights"], alone["weights"]), 0, abs_tol=1e-5):
-            sys.exit(f"check_wheel: a worker has the weights {worker['weights']}, but plain Python has {alone['weights']}")
-    print(f"check_wheel: {alone['versions']}: two workers computed {samples} samples, and have the weights of plain Python")
+            sys.exit(
+                f"check_wheel: a worker has the weights {worker['weights']}, but plain Python has {alone['weights']}"
+            )
+    print(
+        f"check_wheel: {alone['versions']}: two workers computed {samples} samples, "
+        "and have the weights of plain Python"
+    )
 
 
 def main():
@@ -80,8 +120,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("wheel")
     parser.add_argument("--python", default=sys.executable, help="the interpreter of a new environment (this one)")
-    parser.add_argument("--torch", default=pinned_torch, help="the version of PyTorch; 2 means the newest 2.x (%(default)s)")
-    parser.add_argument("--environment", type=pathlib.Path, help="a venv or conda environment to use or create, and keep (a temporary one)")
+    parser.add_argument(
+        "--torch", default=pinned_torch, help="the version of PyTorch; 2 means the newest 2.x (%(default)s)"
+    )
+    parser.add_argument(
+        "--environment",
+        type=pathlib.Path,
+        help="a venv or conda environment to use or create, and keep (a temporary one)",
+    )
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
         folder = pathlib.Path(scratch)

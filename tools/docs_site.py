@@ -1,7 +1,7 @@
 """These hooks let MkDocs build pages that are written for reading in the repository.
 
-A page may link to any file or folder of the repository. The site gets a page for each such target, so it needs no other server.
-Doxygen adds the reference of the C++ headers.
+A page may link to any file or folder of the repository. The site gets a page for each such target, so it needs no
+other server. Doxygen adds the reference of the C++ headers.
 """
 
 import json
@@ -57,22 +57,33 @@ def markdown_of(path):
 def for_python_markdown(text):
     """Rewrites what GitHub and Python-Markdown read differently."""
     text = re.sub(r"^<!--.*-->$", "", text, flags=re.M)  # A comment next to a table would become a row.
-    return re.sub(r"^\|.*", lambda row: re.sub(r"`[^`]*`", lambda code: code[0].replace(r"\|", "|"), row[0]), text, flags=re.M)
+    return re.sub(
+        r"^\|.*", lambda row: re.sub(r"`[^`]*`", lambda code: code[0].replace(r"\|", "|"), row[0]), text, flags=re.M
+    )
 
 
 def add_cpp_reference(files, config):
     """Adds Doxygen's output to the site. Returns the link from CPP_PAGE to the page of each header."""
     with tempfile.TemporaryDirectory() as folder:
-        settings = ["@INCLUDE = tools/doxygen/Doxyfile", f'HTML_OUTPUT = "{folder}/cpp"', f'GENERATE_TAGFILE = "{folder}/tags.xml"']
+        settings = [
+            "@INCLUDE = tools/doxygen/Doxyfile",
+            f'HTML_OUTPUT = "{folder}/cpp"',
+            f'GENERATE_TAGFILE = "{folder}/tags.xml"',
+        ]
         if CPP_THEME.exists():
             settings.append(f"HTML_EXTRA_STYLESHEET = {CPP_THEME}")
-        run = subprocess.run(["doxygen", "-"], input="\n".join([*settings, ""]), cwd=ROOT, capture_output=True, text=True)
+        run = subprocess.run(
+            ["doxygen", "-"], input="\n".join([*settings, ""]), cwd=ROOT, capture_output=True, text=True
+        )
         if run.returncode != 0 or run.stderr:
             log.warning("Doxygen: %s", run.stderr)
         for path in pathlib.Path(folder, "cpp").rglob("*.*"):
             files.append(File.generated(config, f"reference/{path.relative_to(folder)}", content=path.read_bytes()))
         headers = ElementTree.parse(f"{folder}/tags.xml").findall("compound[@kind='file']")
-    return {ROOT / header.findtext("path") / header.findtext("name"): f"cpp/{header.findtext('filename')}" for header in headers}
+    return {
+        ROOT / header.findtext("path") / header.findtext("name"): f"cpp/{header.findtext('filename')}"
+        for header in headers
+    }
 
 
 def on_files(files, config):

@@ -1,7 +1,8 @@
 """Turns README.md into the package's page on PyPI. scikit-build-core calls this module, as pyproject.toml tells it to.
 
-PyPI cannot follow relative links, so they get the repository's address from `project.urls`, and the tag of this version.
-hatch-fancy-pypi-readme does a similar job, but cannot read `project.urls`. With it, the owner would have to repeat the address.
+PyPI cannot follow relative links, so they get the repository's address from `project.urls`, and the tag of this
+version. hatch-fancy-pypi-readme does a similar job, but cannot read `project.urls`. With it, the owner would have to
+repeat the address.
 """
 
 import pathlib

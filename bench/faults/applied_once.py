@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Is each sample applied exactly once, whoever is killed?
 
-A PyTorch script trains a model that counts: sample i lowers parameter i by 1, and an update of k pushes lowers it by 1/k. So the
-servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn (SIGKILL).
+A PyTorch script trains a model that counts: sample i lowers parameter i by 1, and an update of k pushes lowers it by
+1/k. So the servers' parameters say how often each one was applied. Meanwhile processes of all roles are killed in turn
+(SIGKILL).
 
     bench/faults/applied_once.py
     bench/faults/applied_once.py --sync asp ssp:3 --kills 100
@@ -48,12 +49,29 @@ def run_under_fire(args, policy, base):
     """Returns how far each sample has moved its parameter (float32 [samples]), and the kills."""
     samples = int((args.kills + 2) * _EVERY / _FLOOR * _WORKERS)
     settings = {"run.dir": base, "cluster.restarts": 100_000, "optimizer.lr_scale": "per_update"}
-    command = [args.paceline.resolve() / "paceline", "run", "-np", _WORKERS, "--sync", policy,
-               "--step-floor-ms", 1000 * _FLOOR, *words_of(settings), __file__, "--count", samples]
+    command = [
+        args.paceline.resolve() / "paceline",
+        "run",
+        "-np",
+        _WORKERS,
+        "--sync",
+        policy,
+        "--step-floor-ms",
+        1000 * _FLOOR,
+        *words_of(settings),
+        __file__,
+        "--count",
+        samples,
+    ]
     errors = base / "errors"
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
-    run = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=errors.open("w"), cwd=base,
-                           env=os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"})
+    run = subprocess.Popen(
+        list(map(str, command)),
+        stdout=subprocess.DEVNULL,
+        stderr=errors.open("w"),
+        cwd=base,
+        env=os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"},
+    )
     folder = base / "latest"
     kills = collections.Counter()
     while run.poll() is None and kills.total() < args.kills:
@@ -75,7 +93,9 @@ def run_under_fire(args, policy, base):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs")
+    parser.add_argument(
+        "--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs"
+    )
     parser.add_argument("--sync", nargs="+", default=["asp", "ssp:3", "dssp:3-15", "elastic_bsp:15"], metavar="POLICY")
     parser.add_argument("--kills", type=int, default=30)
     parser.add_argument("--count", type=int, help=argparse.SUPPRESS)
@@ -92,12 +112,17 @@ def main():
         for by, samples in collections.Counter(moved.round(4).tolist()).items():
             size = round(1 / by) if by > 0 else 0
             is_once = size > 0 and abs(by - 1 / size) < 1e-3
-            # A sample in two updates of four pushes looks like a sample in one update of two. But then the count does not fit.
+            # A sample in two updates of four pushes looks like a sample in one update of two. But then the count does
+            # not fit.
             is_once &= samples % size == 0 if size else False
             sizes[size] += samples * is_once
             strange += samples * (not is_once)
-        print(f"{policy:<18} {kills.total()} kills {dict(kills)}: {sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
-              f"{strange} otherwise", flush=True)
+        print(
+            f"{policy:<18} {kills.total()} kills {dict(kills)}: "
+            f"{sizes.total()} samples applied once {dict(sorted(sizes.items()))}, "
+            f"{strange} otherwise",
+            flush=True,
+        )
         is_wrong |= strange > 0 or kills.total() < args.kills
     sys.exit(is_wrong)
 

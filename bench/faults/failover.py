@@ -3,7 +3,8 @@
 
 Trains a small MLP under bsp with `paceline train`: four workers, steps of 50 ms, a checkpoint every second. Kills
 (SIGKILL) a worker, a server and the coordinator in turn, each several times. Prints for each role the median and the
-longest time from the kill to the next update, and whether the model has the same bits as one that was trained in peace.
+longest time from the kill to the next update, and whether the model has the same bits as one that was trained in
+peace.
 
     bench/faults/failover.py --kills 10
 """
@@ -22,7 +23,8 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 _STEP = 0.05  # seconds
 _EVERY = 5  # seconds between two kills: all are back, and have trained for a while
-_LIMITS = {"worker": 0.25, "server": 3, "coordinator": 3}  # seconds, the median; a coordinator is started again after 1 s
+# seconds, the median; a coordinator is started again after 1 s
+_LIMITS = {"worker": 0.25, "server": 3, "coordinator": 3}
 
 
 def updates(folder):
@@ -52,17 +54,29 @@ def model_of(run, folder):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs")
+    parser.add_argument(
+        "--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs"
+    )
     parser.add_argument("--kills", type=int, default=10, help="of each role")
     args = parser.parse_args()
 
     steps = round((len(_LIMITS) * args.kills + 2) * _EVERY / _STEP)
-    settings = {"cluster.workers": 4, "train.batch_size": 32, "train.samples": steps * 4 * 32, "model.name": "mlp", "optimizer.lr": 0.01}
+    settings = {
+        "cluster.workers": 4,
+        "train.batch_size": 32,
+        "train.samples": steps * 4 * 32,
+        "model.name": "mlp",
+        "optimizer.lr": 0.01,
+    }
     kills = {role: [] for role in _LIMITS}
     with tempfile.TemporaryDirectory() as base:
         base = pathlib.Path(base)
-        run = start(args, settings | {"run.checkpoint_every": 1, "cluster.restarts": 100_000, "cluster.step_floor_ms": [1000 * _STEP] * 4},
-                    base / "disturbed")
+        run = start(
+            args,
+            settings
+            | {"run.checkpoint_every": 1, "cluster.restarts": 100_000, "cluster.step_floor_ms": [1000 * _STEP] * 4},
+            base / "disturbed",
+        )
         folder = base / "disturbed/latest"
         while not (folder / "metrics.jsonl").exists() or len(updates(folder)) < 20:
             if run.poll() is not None:
@@ -77,7 +91,10 @@ def main():
                 os.kill(process["pid"], signal.SIGKILL)
         disturbed = model_of(run, base / "disturbed")
         when = updates(folder)
-        is_same = model_of(start(args, settings | {"cluster.step_floor_ms": [0] * 4}, base / "calm"), base / "calm") == disturbed
+        is_same = (
+            model_of(start(args, settings | {"cluster.step_floor_ms": [0] * 4}, base / "calm"), base / "calm")
+            == disturbed
+        )
     usual = statistics.median(b - a for a, b in zip(when, when[1:]))
     print(f"seconds from a kill to the next update; undisturbed there is one each {usual:.3f} s")
     is_wrong = not is_same
@@ -85,9 +102,15 @@ def main():
         gaps = [next(moment for moment in when if moment > at) - at for at in times]
         # An update that was decided already may still come, so the next two are looked at.
         gaps = [max(gap, next(b - a for a, b in zip(when, when[1:]) if a > at)) for gap, at in zip(gaps, times)]
-        print(f"{role:<12} median {statistics.median(gaps):.2f}  longest {max(gaps):.2f}  of {len(gaps)}, at most {_LIMITS[role]} allowed")
+        print(
+            f"{role:<12} median {statistics.median(gaps):.2f}  longest {max(gaps):.2f}  of {len(gaps)}, "
+            f"at most {_LIMITS[role]} allowed"
+        )
         is_wrong |= statistics.median(gaps) > _LIMITS[role]
-    print(f"after {sum(map(len, kills.values()))} kills and {steps} updates the model has {'the same' if is_same else 'OTHER'} bits")
+    print(
+        f"after {sum(map(len, kills.values()))} kills and {steps} updates the model has "
+        f"{'the same' if is_same else 'OTHER'} bits"
+    )
     sys.exit(is_wrong)
 
 

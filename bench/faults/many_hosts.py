@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Trains on several hosts, which are network namespaces of this machine. It needs root.
 
-    bench/faults/many_hosts.py failover  switches off the first of three hosts, and measures how long the other scripts stand still
+    bench/faults/many_hosts.py failover  switches off the first of three hosts, and measures how long the other scripts
+    stand still
     bench/faults/many_hosts.py flood     measures how long a machine needs to join while another one floods the run's port
     bench/faults/many_hosts.py soak      kills processes and hosts of a run of five, and cuts its network, for 30 minutes
 
@@ -42,7 +43,11 @@ with open("steps", "a", buffering=1) as steps:
         optimizer.step()
         print(os.getpid(), time.monotonic(), file=steps)
 """
-FLOODS = {"none": None, "1,000 idle connections, renewed every 3 s": 3, "1,000 idle connections, renewed without a pause": 0}
+FLOODS = {
+    "none": None,
+    "1,000 idle connections, renewed every 3 s": 3,
+    "1,000 idle connections, renewed without a pause": 0,
+}
 SOAK_RUN = """
 model.name = "softmax"
 data.name = "synthetic"
@@ -84,7 +89,16 @@ class Run:
         self.agents[i] = self.hosts.start(i, self.folders[i], live.PACELINE, command, "--page", "off", *words)
 
     def join(self, i, at):
-        self._start(i, "join", f"{self.hosts.address(at)}:7077/{self.token}", "-np", 1, "--step-floor-ms", self.floors[i], *self._script)
+        self._start(
+            i,
+            "join",
+            f"{self.hosts.address(at)}:7077/{self.token}",
+            "-np",
+            1,
+            "--step-floor-ms",
+            self.floors[i],
+            *self._script,
+        )
 
     def status(self, i):
         done = self.hosts.run(i, live.PACELINE, "status", "--json", cwd=self.folders[i], check=False)
@@ -104,7 +118,9 @@ class Run:
         for i in self.agents:
             for host in self.status(i).get("hosts", []):
                 if host["leader"]:
-                    return next(index for index in self.agents if host["address"].startswith(f"{self.hosts.address(index)}:"))
+                    return next(
+                        index for index in self.agents if host["address"].startswith(f"{self.hosts.address(index)}:")
+                    )
         return None
 
     def summary(self):
@@ -115,7 +131,9 @@ class Run:
 
 
 def pause_after_power_off(base, options):
-    """Returns the seconds until both other scripts have made three steps, because a script may finish an open step by itself."""
+    """Returns the seconds until both other scripts have made three steps, because a script may finish an open step by
+    itself.
+    """
     with Hosts(3) as hosts:
         run = Run(hosts, base, FAILOVER_SCRIPT, ["--step-floor-ms", 150, *options], floors=[150] * 3, command="run")
 
@@ -135,8 +153,10 @@ def pause_after_power_off(base, options):
 
 
 def failover(base, _):
-    rows = [[name, *(pause_after_power_off(pathlib.Path(tempfile.mkdtemp(dir=base)), options) for _ in range(3))]
-            for name, options in FAILOVERS.items()]
+    rows = [
+        [name, *(pause_after_power_off(pathlib.Path(tempfile.mkdtemp(dir=base)), options) for _ in range(3))]
+        for name, options in FAILOVERS.items()
+    ]
     print(live.table(["seconds to the next steps", "run 1", "run 2", "run 3"], rows))
 
 
@@ -155,13 +175,19 @@ def flood(base, _):
             since = time.monotonic()
             run.floors.append(250)
             run.join(1, 0)
-            run.await_status(lambda status: any(worker["rank"] and worker["steps"] for worker in status.get("workers", [])), "the join")
+            run.await_status(
+                lambda status: any(worker["rank"] and worker["steps"] for worker in status.get("workers", [])),
+                "the join",
+            )
             rows.append([name, time.monotonic() - since])
     print(live.table(["flood", "seconds to the new worker's first step"], rows))
 
 
 def memory_of_roles(hosts):
-    """Returns the MB of each role's largest process, and of all processes together. Pages of programs and libraries do not count."""
+    """Returns the MB of each role's largest process, and of all processes together.
+
+    Pages of programs and libraries do not count.
+    """
     found = collections.Counter()
     for pid in itertools.chain(*map(hosts.pids, range(len(hosts.names)))):
         with contextlib.suppress(OSError, KeyError, ValueError):  # It has ended, or is just starting.
@@ -175,7 +201,10 @@ def memory_of_roles(hosts):
 
 
 def medians_of_parts(values, parts=5):
-    return [statistics.median(values[i * len(values) // parts:(i + 1) * len(values) // parts] or values) for i in range(parts)]
+    return [
+        statistics.median(values[i * len(values) // parts : (i + 1) * len(values) // parts] or values)
+        for i in range(parts)
+    ]
 
 
 def soak(base, args):
@@ -186,6 +215,7 @@ def soak(base, args):
 
         def await_all():
             """Waits until five hosts vote and train."""
+
             def is_whole():
                 leader = run.leader()
                 status = {} if leader is None else run.status(leader)
@@ -199,7 +229,9 @@ def soak(base, args):
 
         await_all()
         end = time.monotonic() + 60 * args.minutes
-        for fault in itertools.cycle(["cut off the leader", "kill a process", "kill the leader's host", "cut off a follower"]):
+        for fault in itertools.cycle(
+            ["cut off the leader", "kill a process", "kill the leader's host", "cut off a follower"]
+        ):
             time.sleep(args.every)  # The run trains meanwhile.
             memory.append(memory_of_roles(hosts))
             if time.monotonic() >= end:
@@ -229,7 +261,9 @@ def soak(base, args):
     print(live.table(["MB of the largest process, in each fifth of the time", *"12345"], rows))
     grown = [role for role, curve in curves.items() if curve[-1] > 1.05 * curve[2] + 1]  # Histories fill at the start.
     if ledger["lost"] or grown:
-        sys.exit(f"The run lost {ledger['lost']} samples. The memory of these roles still grew in the second half: {grown}")
+        sys.exit(
+            f"The run lost {ledger['lost']} samples. The memory of these roles still grew in the second half: {grown}"
+        )
 
 
 def main():
@@ -237,9 +271,13 @@ def main():
     benchmarks = {benchmark.__name__: benchmark for benchmark in (failover, flood, soak)}
     parser.add_argument("what", choices=benchmarks)
     parser.add_argument("--minutes", type=float, default=30, help="soak: (default: 30)")
-    parser.add_argument("--every", type=float, default=60, help="soak: seconds of training between two faults (default: 60)")
+    parser.add_argument(
+        "--every", type=float, default=60, help="soak: seconds of training between two faults (default: 60)"
+    )
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="a new folder that keeps the runs and their logs")
+    parser.add_argument(
+        "--keep", type=pathlib.Path, metavar="FOLDER", help="a new folder that keeps the runs and their logs"
+    )
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # The hosts then end with this script.
     if args.keep:

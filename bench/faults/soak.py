@@ -4,7 +4,8 @@
 Trains a small MLP with `paceline train`, and kills a random process of any role (SIGKILL) every few seconds:
 workers, servers, the evaluator and the coordinator.
 With --hosts a PyTorch script trains on several hosts, which are network namespaces (needs root).
-Prints the longest times without progress and who was killed then, the samples that were trained again, and how the memory has grown.
+Prints the longest times without progress and who was killed then, the samples that were trained again, and how the
+memory has grown.
 
     bench/faults/soak.py                       10 minutes, a kill every 5 s on average
     bench/faults/soak.py --minutes 60 --policy bsp --spare server
@@ -75,11 +76,18 @@ class HereRun:
     def __init__(self, args, settings, base):
         self.folder = base / "latest"
         command = [args.paceline / "paceline", "train", ROOT / "examples/demo.toml", "--json", "--sync", args.policy]
-        settings |= {"run.dir": base, "train.samples": 10**12, "model.name": "mlp", "optimizer.lr": 0.01,
-                     "cluster.workers": len(FLOORS), "cluster.step_floor_ms": FLOORS}
+        settings |= {
+            "run.dir": base,
+            "train.samples": 10**12,
+            "model.name": "mlp",
+            "optimizer.lr": 0.01,
+            "cluster.workers": len(FLOORS),
+            "cluster.step_floor_ms": FLOORS,
+        }
         self.errors = base / "errors"
         self.process = subprocess.Popen(
-            command + words_of(settings), stdout=subprocess.DEVNULL, stderr=self.errors.open("w"))
+            command + words_of(settings), stdout=subprocess.DEVNULL, stderr=self.errors.open("w")
+        )
 
     def others(self):
         return []
@@ -100,23 +108,39 @@ class HostsRun:
         self.errors = base / "0/err"
         self.paceline = args.paceline / "paceline"
         script = [ROOT / "examples/fashion_mnist.py", "--epochs", 10**6]
-        self.process = self.start(0, base, "run", "-np", 2, "--open", "--sync", args.policy, "--step-floor-ms", "20,20",
-                                  *words_of(settings), *script)
+        self.process = self.start(
+            0,
+            base,
+            "run",
+            "-np",
+            2,
+            "--open",
+            "--sync",
+            args.policy,
+            "--step-floor-ms",
+            "20,20",
+            *words_of(settings),
+            *script,
+        )
         while not (key := re.search(r"paceline join (\S+)", self.errors.read_text())):
             if self.process.poll() is not None:
                 self.close()
                 sys.exit(f"the run did not begin: {self.errors.read_text()}")
             time.sleep(0.1)  # The token appears only in this file.
-        self.followers = [self.start(i, base, "join", key[1], "--step-floor-ms", 20 * (i + 1), *script)
-                        for i in range(1, args.hosts)]
+        self.followers = [
+            self.start(i, base, "join", key[1], "--step-floor-ms", 20 * (i + 1), *script) for i in range(1, args.hosts)
+        ]
 
     def start(self, host, base, *words):
         (base / str(host)).mkdir()
         path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
         return subprocess.Popen(
-            ["ip", "netns", "exec", self.names[host + 1], self.paceline, *map(str, words)], cwd=base / str(host),
-            env=os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"}, stdout=subprocess.DEVNULL,
-            stderr=(base / f"{host}/err").open("w"))
+            ["ip", "netns", "exec", self.names[host + 1], self.paceline, *map(str, words)],
+            cwd=base / str(host),
+            env=os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"},
+            stdout=subprocess.DEVNULL,
+            stderr=(base / f"{host}/err").open("w"),
+        )
 
     def others(self):
         """Returns the scripts' processes on the followers."""
@@ -146,14 +170,18 @@ def words_of(settings):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs")
+    parser.add_argument(
+        "--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs"
+    )
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--every", type=float, default=5, help="seconds between two kills, on average")
     parser.add_argument("--policy", default="elastic_bsp")
     parser.add_argument("--spare", action="append", default=[], help="a role that is not killed; may come again")
     parser.add_argument("--hosts", type=int, default=1, help="number of hosts; with more than 1, a script trains")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="a new folder that keeps the run and its logs")
+    parser.add_argument(
+        "--keep", type=pathlib.Path, metavar="FOLDER", help="a new folder that keeps the run and its logs"
+    )
     args = parser.parse_args()
     if args.keep:
         args.keep.mkdir(parents=True)
@@ -181,7 +209,8 @@ def main():
                     continue
                 next_kill += chance.expovariate(1 / args.every)
                 listed = json.loads((folder / "processes.json").read_text())["processes"] + started.others()
-                processes = [process for process in listed if megabytes(process["pid"])]  # the list may be older than a death
+                # the list may be older than a death
+                processes = [process for process in listed if megabytes(process["pid"])]
                 memory.append(megabytes(run.pid) + sum(megabytes(process["pid"]) for process in processes))
                 victims = [process for process in processes if process["role"] not in args.spare]
                 with contextlib.suppress(IndexError, ProcessLookupError):  # they are being started again
@@ -196,9 +225,15 @@ def main():
             summary = json.loads((folder / "summary.json").read_text())
         finally:
             started.close()
-    print(f"{args.policy}, {(time.monotonic() - begun) / 60:.1f} minutes, killed: {dict(collections.Counter(role for role, _ in kills))}")
+    print(
+        f"{args.policy}, {(time.monotonic() - begun) / 60:.1f} minutes, killed: "
+        f"{dict(collections.Counter(role for role, _ in kills))}"
+    )
     for length, end in sorted(watch.pauses, reverse=True)[:5]:
-        killed = ", ".join(f"{role} at {at - end + length:.1f} s" for role, at in kills if -5 < at - end + length < length) or "nobody"
+        killed = (
+            ", ".join(f"{role} at {at - end + length:.1f} s" for role, at in kills if -5 < at - end + length < length)
+            or "nobody"
+        )
         print(f"no progress for {length:.1f} s, {(end - begun) / 60:.1f} minutes after the start. Killed: {killed}")
     if ended_early is not None:
         sys.exit(f"the run ended by itself with {ended_early}: {summary.get('error')}")

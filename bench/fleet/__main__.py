@@ -26,7 +26,9 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=ROWS, metavar="ROW", help="any of: %(choices)s")
     parser.add_argument("--how", nargs="+", choices=WAYS, help="ways to train (default: all)")
-    parser.add_argument("--repeats", type=int, default=1, help="runs of each cell, of which the table shows the median (default: 1)")
+    parser.add_argument(
+        "--repeats", type=int, default=1, help="runs of each cell, of which the table shows the median (default: 1)"
+    )
     parser.add_argument("--steps", type=int, help="steps of a trial, which saves no result")
     return parser.parse_args()
 

@@ -18,7 +18,10 @@ def measure(row: Row, way: str) -> dict:
     job = JOBS[row.job]
     script = [HERE / job.script, row.job, row.steps]
     download(job.model)
-    with live.new_folder(f"{row.job}-{way}", live.ROOT / "build/fleet") as folder, live.hosts(len(row.hosts(way)), MEGABITS) as hosts:
+    with (
+        live.new_folder(f"{row.job}-{way}", live.ROOT / "build/fleet") as folder,
+        live.hosts(len(row.hosts(way)), MEGABITS) as hosts,
+    ):
         print(f"{row.key(way)}: runs in {folder}", flush=True)
         throttle = folder / "throttle.so"
         live.call("cc", "-O2", "-shared", "-fPIC", HERE / "throttle.c", "-o", throttle)
@@ -51,7 +54,13 @@ def variables(row: Row, way: str, host: int, throttle: pathlib.Path) -> list[str
     paths = filter(None, [HERE.parent, live.PACELINE.parents[1] / "python", os.environ.get("PYTHONPATH")])
     ddp = ["LOCAL_RANK=0", "LOCAL_WORLD_SIZE=1"] if way == "ddp" else []
     quiet = ["TRANSFORMERS_VERBOSITY=error", "TQDM_DISABLE=1"]
-    return [f"BENCH_HOST={json.dumps(settings)}", f"PYTHONPATH={os.pathsep.join(map(str, paths))}", "HF_HUB_OFFLINE=1", *quiet, *ddp]
+    return [
+        f"BENCH_HOST={json.dumps(settings)}",
+        f"PYTHONPATH={os.pathsep.join(map(str, paths))}",
+        "HF_HUB_OFFLINE=1",
+        *quiet,
+        *ddp,
+    ]
 
 
 def entry_of(report: dict) -> dict:

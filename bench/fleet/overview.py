@@ -107,10 +107,16 @@ def draw(rows: Sequence[Row], results: Results, theme: str, path: pathlib.Path) 
             for offset, way in enumerate(WAYS, -1):
                 if runs := results.get(row.key(way)):
                     seconds = median(runs, "seconds")
-                    bar = axes.barh(position + offset * BAR_HEIGHT, seconds / seconds_alone, BAR_HEIGHT, color=colours[way])
+                    bar = axes.barh(
+                        position + offset * BAR_HEIGHT, seconds / seconds_alone, BAR_HEIGHT, color=colours[way]
+                    )
                     axes.bar_label(bar, [f"{seconds:.0f} s, loss {median(runs, 'loss'):.2f}"], padding=4, size=9)
         axes.set_yticks(range(len(rows)), [label(row) for row in rows])
-        axes.set(xlabel="training time, relative to the fastest machine alone (shorter is better)", xmargin=0.2, axisbelow=True)
+        axes.set(
+            xlabel="training time, relative to the fastest machine alone (shorter is better)",
+            xmargin=0.2,
+            axisbelow=True,
+        )
         axes.invert_yaxis()
         axes.spines[:].set_visible(False)
         axes.tick_params(length=0)

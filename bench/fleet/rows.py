@@ -21,7 +21,9 @@ JOBS = {
     "recipe": Job("SmolLM2, TRL, unequal lengths", "HuggingFaceTB/SmolLM2-135M-Instruct"),
     "classify": Job("MiniLM, LoRA", "sentence-transformers/all-MiniLM-L6-v2"),
     "contrastive": Job(
-        "MiniLM, LoRA, contrastive loss", "sentence-transformers/all-MiniLM-L6-v2", ("--sync", "elastic_bsp", "--split-batches", "off")
+        "MiniLM, LoRA, contrastive loss",
+        "sentence-transformers/all-MiniLM-L6-v2",
+        ("--sync", "elastic_bsp", "--split-batches", "off"),
     ),
     "cnn": Job("small ResNet"),
     "loop": Job("small CNN, plain loop", script="plain_loop.py"),
@@ -39,9 +41,11 @@ class Change(NamedTuple):
 class Row(NamedTuple):
     job: str
     steps: int
-    slowdowns: tuple[int, ...]  # Each host's time over that of a core. The first host is the fastest, and has the main worker.
+    # Each host's time over that of a core. The first host is the fastest, and has the main worker.
+    slowdowns: tuple[int, ...]
     changes: tuple[Change, ...] = ()
-    ways: tuple[str, ...] = ("alone", "paceline", "ddp")  # A machine's speed drifts, so Paceline runs between the two others.
+    # A machine's speed drifts, so Paceline runs between the two others.
+    ways: tuple[str, ...] = ("alone", "paceline", "ddp")
 
     def hosts(self, way: str) -> tuple[int, ...]:
         return self.slowdowns[:1] if way == "alone" else self.slowdowns
@@ -53,14 +57,16 @@ class Row(NamedTuple):
         return " ".join([self.job, str(self.steps), ",".join(map(str, hosts)), *changes, way])
 
 
-# The default rows are an unequal fleet that can gain, equal hosts, a second host that cannot help, and a batch that must stay whole.
-# In the larger fleets all hosts are slow, so that two cores can carry them.
+# The default rows are an unequal fleet that can gain, equal hosts, a second host that cannot help, and a batch that
+# must stay whole. In the larger fleets all hosts are slow, so that two cores can carry them.
 DEFAULT_ROWS = {
     # A user of DDP would leave the slow host out, but DDP cannot divide eight micro-batches among three hosts.
     "sft-four": Row("sft", 50, (3, 3, 3, 9), ways=("alone", "paceline")),
     "sft-equal": Row("sft", 60, (1, 1)),
-    "gpt-slower": Row("gpt", 6, (1, 3)),  # The second host cannot help with exact steps: the exchange takes longer than its part saves.
-    "contrastive-slower": Row("contrastive", 200, (1, 2), ways=("alone", "paceline")),  # DDP would divide the batch, and change the loss.
+    # The second host cannot help with exact steps: the exchange takes longer than its part saves.
+    "gpt-slower": Row("gpt", 6, (1, 3)),
+    # DDP would divide the batch, and change the loss.
+    "contrastive-slower": Row("contrastive", 200, (1, 2), ways=("alone", "paceline")),
 }
 ROWS = DEFAULT_ROWS | {
     "lora-slower": Row("lora", 8, (1, 3)),
@@ -76,7 +82,9 @@ ROWS = DEFAULT_ROWS | {
     "cnn-four": Row("cnn", 100, (3, 3, 3, 9)),
     "loop-four": Row("loop", 100, (3, 3, 3, 9)),
     # DDP cannot divide eight micro-batches among six hosts.
-    "sft-six": Row("sft", 100, (2, 4, 4, 10, 10, 20), (Change(host=1, second=25, slowdown=8),), ways=("alone", "paceline")),
+    "sft-six": Row(
+        "sft", 100, (2, 4, 4, 10, 10, 20), (Change(host=1, second=25, slowdown=8),), ways=("alone", "paceline")
+    ),
 }
 
 

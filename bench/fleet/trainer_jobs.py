@@ -65,7 +65,12 @@ def routine(steps: int) -> dict:
 
 def trainer_of(model: nn.Module, data: list[dict], held_out: int, options: dict, **more: object) -> Trainer:
     arguments = transformers.TrainingArguments(**options)
-    count = arguments.max_steps * arguments.per_device_train_batch_size * arguments.gradient_accumulation_steps * HOST.ddp_size
+    count = (
+        arguments.max_steps
+        * arguments.per_device_train_batch_size
+        * arguments.gradient_accumulation_steps
+        * HOST.ddp_size
+    )
     data = samples.shuffled(data)
     return Trainer(model, arguments, train_dataset=data[held_out:][:count], eval_dataset=data[:held_out], **more)
 
@@ -77,7 +82,9 @@ def image_data(count: int, size: int, channels: int) -> list[dict]:
 
 
 def token_data(model: str) -> list[dict]:
-    tokens = transformers.AutoTokenizer.from_pretrained(model)(" ".join(samples.texts("\n\n")), verbose=False).input_ids
+    tokens = transformers.AutoTokenizer.from_pretrained(model)(
+        " ".join(samples.texts("\n\n")), verbose=False
+    ).input_ids
     return [{"input_ids": row, "labels": row} for row in torch.tensor(tokens).unfold(0, 64, 64)]
 
 
@@ -98,8 +105,12 @@ def gpt(steps: int) -> Trainer:
 
 
 def resnet(steps: int) -> Trainer:
-    model = transformers.AutoModelForImageClassification.from_pretrained(JOBS["resnet"].model, num_labels=10, ignore_mismatched_sizes=True)
-    return trainer_of(model, image_data(64 * steps + 256, size=64, channels=3), 256, settings(steps, rate=1e-3, batch=64))
+    model = transformers.AutoModelForImageClassification.from_pretrained(
+        JOBS["resnet"].model, num_labels=10, ignore_mismatched_sizes=True
+    )
+    return trainer_of(
+        model, image_data(64 * steps + 256, size=64, channels=3), 256, settings(steps, rate=1e-3, batch=64)
+    )
 
 
 # ---- jobs that also evaluate and save ----
@@ -115,7 +126,12 @@ def sft(steps: int) -> Trainer:
 
     data = [{"input_ids": list(text.encode("ascii", "replace")[:256])} for text in samples.texts("\n\n")]
     config = transformers.LlamaConfig(
-        vocab_size=128, hidden_size=160, intermediate_size=448, num_hidden_layers=3, num_attention_heads=4, use_cache=False
+        vocab_size=128,
+        hidden_size=160,
+        intermediate_size=448,
+        num_hidden_layers=3,
+        num_attention_heads=4,
+        use_cache=False,
     )
     options = settings(steps, rate=2e-3, batch=2, accumulation=8) | routine(steps)
     return trainer_of(transformers.LlamaForCausalLM(config), data, 16 * steps // 20, options, data_collator=collate)
@@ -143,7 +159,9 @@ def classify(steps: int) -> Trainer:
     import peft
 
     name, lines = JOBS["classify"].model, samples.texts("\n")
-    tokens = transformers.AutoTokenizer.from_pretrained(name)(lines, max_length=16, truncation=True, padding="max_length")
+    tokens = transformers.AutoTokenizer.from_pretrained(name)(
+        lines, max_length=16, truncation=True, padding="max_length"
+    )
     data = [
         {"input_ids": ids, "attention_mask": mask, "labels": 3 * number // len(lines)}
         for number, (ids, mask) in enumerate(zip(tokens.input_ids, tokens.attention_mask))
@@ -154,7 +172,10 @@ def classify(steps: int) -> Trainer:
 
 
 class Pairs(nn.Module):
-    """Matches the two halves of each text. The other texts of the batch are the negatives, so the batch cannot be divided."""
+    """Matches the two halves of each text.
+
+    The other texts of the batch are the negatives, so the batch cannot be divided.
+    """
 
     def __init__(self, encoder: nn.Module) -> None:
         super().__init__()
@@ -177,12 +198,16 @@ def contrastive(steps: int) -> Trainer:
 
 def cnn(steps: int) -> Trainer:
     """A small ResNet has batch norm, and SGD with momentum."""
-    config = transformers.ResNetConfig(num_channels=1, hidden_sizes=[64, 128], depths=[3, 2], layer_type="basic", num_labels=10)
+    config = transformers.ResNetConfig(
+        num_channels=1, hidden_sizes=[64, 128], depths=[3, 2], layer_type="basic", num_labels=10
+    )
     model = transformers.ResNetForImageClassification(config)
     options = settings(steps, rate=0.1, batch=128) | routine(steps)
     optimizer = torch.optim.SGD(model.parameters(), options["learning_rate"], momentum=0.9, weight_decay=5e-4)
     held_out = 128 * steps // 20
-    return trainer_of(model, image_data(128 * steps + held_out, size=28, channels=1), held_out, options, optimizers=(optimizer, None))
+    return trainer_of(
+        model, image_data(128 * steps + held_out, size=28, channels=1), held_out, options, optimizers=(optimizer, None)
+    )
 
 
 TRAINERS = {job.__name__: job for job in (lora, gpt, resnet, sft, recipe, classify, contrastive, cnn)}

@@ -17,9 +17,13 @@ from trainings import Laboratory
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data", type=Path, help="a folder with CIFAR-10, which is then trained after Fashion-MNIST")
-    parser.add_argument("--epochs", type=float, help=f"(default: {plan.FASHION.epochs}, and {plan.CIFAR.epochs} for CIFAR-10)")
+    parser.add_argument(
+        "--epochs", type=float, help=f"(default: {plan.FASHION.epochs}, and {plan.CIFAR.epochs} for CIFAR-10)"
+    )
     parser.add_argument("--jobs", type=int, default=1, help="trainings at once (default: 1)")
-    parser.add_argument("--out", type=Path, default=live.ROOT / "build/reproduce", help="the folder for trainings and the report")
+    parser.add_argument(
+        "--out", type=Path, default=live.ROOT / "build/reproduce", help="the folder for trainings and the report"
+    )
     parser.add_argument("--write", action="store_true", help="also put the results into the documentation")
     args = parser.parse_args()
     if args.write and not args.data:
@@ -31,7 +35,9 @@ def main() -> None:
     if args.epochs:
         tasks = [task._replace(epochs=args.epochs) for task in tasks]
 
-    print("Each line is one training, with its validation accuracy. After an interruption, the same command continues.")
+    print(
+        "Each line is one training, with its validation accuracy. After an interruption, the same command continues."
+    )
     trials = {}
     for task in tasks:
         print(tables.setting(task), flush=True)

@@ -16,7 +16,10 @@ def from_images(folder: Path, count: int) -> bytes:
     files = [(label, file) for label, path in enumerate(classes) for file in sorted(path.glob("[!.]*"))]
     if (len(classes), len(files)) != (10, count):
         raise ValueError(f"{folder} has {len(files):,} images in {len(classes)} folders instead of {count:,} in 10")
-    return b"".join(bytes([label]) + numpy.asarray(Image.open(file).convert("RGB")).transpose(2, 0, 1).tobytes() for label, file in files)
+    return b"".join(
+        bytes([label]) + numpy.asarray(Image.open(file).convert("RGB")).transpose(2, 0, 1).tobytes()
+        for label, file in files
+    )
 
 
 def from_pickle(file: Path) -> bytes:
@@ -40,7 +43,9 @@ def convert(folder: Path, parent: Path) -> Path:
         if len(records) != len(BATCHES) * BATCH_BYTES:
             raise ValueError(f"{folder} does not hold 60,000 images of 32 x 32 pixels")
     except (OSError, ValueError, pickle.UnpicklingError) as error:
-        raise SystemExit(f"{error}.\nDATA needs CIFAR-10: its unpacked files, or images in train/CLASS/ and test/CLASS/.") from None
+        raise SystemExit(
+            f"{error}.\nDATA needs CIFAR-10: its unpacked files, or images in train/CLASS/ and test/CLASS/."
+        ) from None
     copy = parent / f"data-{hashlib.sha256(records).hexdigest()[:16]}"
     copy.mkdir(parents=True, exist_ok=True)
     for index, name in enumerate(BATCHES):

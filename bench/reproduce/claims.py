@@ -43,7 +43,10 @@ def seconds_to(curve: Curve, target: float) -> float:
 
 
 def speedup(ours: Curve, rival: Curve) -> float:
-    """Compares the times to an accuracy that both reach, as both papers do. Returns NaN if one of them has learned nothing."""
+    """Compares the times to an accuracy that both reach, as both papers do.
+
+    Returns NaN if one of them has learned nothing.
+    """
     target = min(ours.accuracy[-1], rival.accuracy[-1])
     return seconds_to(rival, target) / seconds_to(ours, target) if target > GUESSING else math.nan
 

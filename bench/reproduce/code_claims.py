@@ -1,4 +1,7 @@
-"""Decides the claims about the low-rank code, and compares that code with its rivals. `paceline code` computes all figures."""
+"""Decides the claims about the low-rank code, and compares that code with its rivals.
+
+`paceline code` computes all figures.
+"""
 
 import functools
 import json
@@ -65,8 +68,15 @@ def reaches_bound() -> Case:
     trial = try_group(2)
     indices, bound = trial["indices_sent"], trial["lower_bound"]
     sent = trial["numbers_sent"] - indices
-    figures = f"{sent:,} numbers and {indices} indices with error {error_of(trial):.0e}, and the proven bound is {bound:,} numbers"
-    return Case(f"at d = s + 1 and rank {trial['rank']}, as on the parameter server", figures, [sent == bound and trial["exact"]])
+    figures = (
+        f"{sent:,} numbers and {indices} indices with error {error_of(trial):.0e}, "
+        f"and the proven bound is {bound:,} numbers"
+    )
+    return Case(
+        f"at d = s + 1 and rank {trial['rank']}, as on the parameter server",
+        figures,
+        [sent == bound and trial["exact"]],
+    )
 
 
 def of_codes() -> list[Claim]:
@@ -114,5 +124,6 @@ def finding() -> str:
         f"Our low-rank code sends {ratio(2, 'lower_bound'):.3f} times the proven least, "
         f"and {ratio(2, 'numbers_ignoring_rank'):.2f} times the numbers of the best code that ignores rank. "
         f"It sends {ratio(2, 'numbers_of_factors'):.2f} times the numbers of plain factors at equal work, "
-        f"and {ratio(6, 'numbers_of_factors'):.2f} times at triple work ({SIDE} × {SIDE} layer, {SAMPLES} samples per partition)."
+        f"and {ratio(6, 'numbers_of_factors'):.2f} times at triple work ({SIDE} × {SIDE} layer, "
+        f"{SAMPLES} samples per partition)."
     )

@@ -40,7 +40,9 @@ LIMITED_LINK = Cluster("limited link", "four equal workers, 10 Mbit/s for each m
 TWO_GPUS = constant("two unequal workers", 1, 1.9)
 # With more jitter, the printed DSSP sooner or later stops its fast worker until the whole lead is gone.
 STEADY_GPUS = constant("two unequal, steady workers", 1, 1.9)._replace(jitter=0.01)
-IN_TURNS = Cluster("workers slow in turns", "four workers, each with 5 steps of 3 s and 15 of 1 s", tuple(map(slow_turn, range(4))))
+IN_TURNS = Cluster(
+    "workers slow in turns", "four workers, each with 5 steps of 3 s and 15 of 1 s", tuple(map(slow_turn, range(4)))
+)
 
 
 class Recipe(NamedTuple):
@@ -98,14 +100,20 @@ DYNAMIC_PRINTED = [against_ssp(cluster, "dssp_literal:3-15", PRINTED) for cluste
 DYNAMIC_DEFAULT = [against_ssp(cluster, DYNAMIC, DEFAULT) for cluster in (TWO_GPUS, IN_TURNS)]
 ELASTIC_PRINTED = [against_bsp(cluster, PRINTED) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
 ELASTIC_DEFAULT = [against_bsp(cluster, DEFAULT) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
-UNTUNED = Contest(ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, PRINTED, rate=PAPER_RATE), Setup(ONE_SLOW, "bsp", rate=PAPER_RATE))
+UNTUNED = Contest(
+    ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, PRINTED, rate=PAPER_RATE), Setup(ONE_SLOW, "bsp", rate=PAPER_RATE)
+)
 CLAIMED_TIME = TimeLimit("bsp", 1 / CLAIMED_SPEEDUP)
-LESS_TIME = Contest(ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, COSINE, limit=CLAIMED_TIME), Setup(ONE_SLOW, "bsp", COSINE))
+LESS_TIME = Contest(
+    ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, COSINE, limit=CLAIMED_TIME), Setup(ONE_SLOW, "bsp", COSINE)
+)
 EQUAL_TIME = [
     Contest(schedule, Setup(ONE_SLOW, ELASTIC), Setup(ONE_SLOW, "bsp", recipe, limit=TimeLimit(ELASTIC)))
     for schedule, recipe in (("constant", DEFAULT), ("cosine", COSINE))
 ]
-SAME_COUNT = [Contest(cluster.name, Setup(cluster, DYNAMIC), Setup(cluster, FIXED_LEAD)) for cluster in (TWO_GPUS, IN_TURNS)]
+SAME_COUNT = [
+    Contest(cluster.name, Setup(cluster, DYNAMIC), Setup(cluster, FIXED_LEAD)) for cluster in (TWO_GPUS, IN_TURNS)
+]
 RIVALS = [
     *rivals(ONE_SLOW),
     *rivals(GRADED),
@@ -115,7 +123,16 @@ RIVALS = [
     Setup(IN_TURNS, "ssp:3"),
     Setup(IN_TURNS, RINGMASTER),
 ]
-CONTESTS = [*ELASTIC_DEFAULT, *ELASTIC_PRINTED, *DYNAMIC_DEFAULT, *DYNAMIC_PRINTED, *SAME_COUNT, *EQUAL_TIME, LESS_TIME, UNTUNED]
+CONTESTS = [
+    *ELASTIC_DEFAULT,
+    *ELASTIC_PRINTED,
+    *DYNAMIC_DEFAULT,
+    *DYNAMIC_PRINTED,
+    *SAME_COUNT,
+    *EQUAL_TIME,
+    LESS_TIME,
+    UNTUNED,
+]
 
 
 def setups_of(*contests: Contest) -> tuple[Setup, ...]:

@@ -47,7 +47,12 @@ def draw(trials: Trials, file: Path) -> None:
             for curve in results[setup].curves:
                 (line,) = axes.plot(curve.seconds[1:], curve.accuracy[1:], color=colour, linewidth=1.3)
             line.set_label(f"{name}, best rate {results[setup].rate:g}")
-        axes.set(title=f"{task.title}, {task.epochs:g} epochs", xlabel="virtual seconds", ylabel="test accuracy in %", xlim=0)
+        axes.set(
+            title=f"{task.title}, {task.epochs:g} epochs",
+            xlabel="virtual seconds",
+            ylabel="test accuracy in %",
+            xlim=0,
+        )
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(axis="y", color="#e4e7eb")
         axes.legend(frameon=False, loc="lower right", fontsize=9)
@@ -59,7 +64,11 @@ def sections(trials: Trials) -> dict[str, list[Block]]:
     fashion = next(iter(trials.values()))
     return {
         "Verdicts": [CURVES, tables.verdicts(trials)],
-        "DynamicSSP and ElasticBSP": [tables.policy_cases(trials), tables.same_count(fashion), tables.untuned(fashion)],
+        "DynamicSSP and ElasticBSP": [
+            tables.policy_cases(trials),
+            tables.same_count(fashion),
+            tables.untuned(fashion),
+        ],
         "Accuracy at equal time": [tables.equal_time(trials)],
         "ElasticBSP with less time": [tables.less_time(trials)],
         "Rivals": [*tables.rankings(trials)],

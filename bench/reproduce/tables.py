@@ -103,7 +103,9 @@ def outcome(series: Series) -> list[str]:
 
 def gain_at_equal_time(results: Results) -> str:
     """BSP gets the schedule that ends higher on validation data."""
-    hardest = max(plan.EQUAL_TIME, key=lambda contest: fmean(curve.validation for curve in results[contest.rival].curves))
+    hardest = max(
+        plan.EQUAL_TIME, key=lambda contest: fmean(curve.validation for curve in results[contest.rival].curves)
+    )
     return ACCURACY.mean(results, hardest)
 
 
@@ -134,12 +136,16 @@ ElasticBSP uses Paceline's rule, and gets 1/{plan.CLAIMED_SPEEDUP} of BSP's time
 
 def comparable(results: Results, cluster: Cluster) -> Results:
     """Returns the cluster's series that have a tuned, constant rate and train all epochs."""
-    setups = [setup for setup in results if setup.cluster == cluster and not setup.rate and setup.recipe != plan.COSINE]
+    setups = [
+        setup for setup in results if setup.cluster == cluster and not setup.rate and setup.recipe != plan.COSINE
+    ]
     return {setup: results[setup] for setup in setups if not setup.limit}
 
 
 def ranking(task: Task, results: Results, cluster: Cluster) -> Table:
-    """Compares all policies on a cluster, at an accuracy and a time that all their trainings reach, unless they have diverged."""
+    """Compares all policies on a cluster, at an accuracy and a time that all their trainings reach, unless they have
+    diverged.
+    """
     results = comparable(results, cluster)
     curves = [curve for series in results.values() for curve in series.curves]
     target = min((peak for curve in curves if (peak := int(max(curve.accuracy))) > GUESSING), default=100)
@@ -147,10 +153,14 @@ def ranking(task: Task, results: Results, cluster: Cluster) -> Table:
     rows = []
     for setup, series in results.items():
         to_target = with_range((seconds_to(curve, target) for curve in series.curves), 0)
-        at_deadline = with_range((float(numpy.interp(deadline, curve.seconds, curve.accuracy)) for curve in series.curves), 1)
+        at_deadline = with_range(
+            (float(numpy.interp(deadline, curve.seconds, curve.accuracy)) for curve in series.curves), 1
+        )
         seconds = fmean(curve.seconds[-1] for curve in series.curves)
         accuracy = fmean(curve.accuracy[-1] for curve in series.curves)
-        rows.append([setup.name(), f"{series.rate:g}", to_target, at_deadline, f"{accuracy:.1f} % after {seconds:.0f} s"])
+        rows.append(
+            [setup.name(), f"{series.rate:g}", to_target, at_deadline, f"{accuracy:.1f} % after {seconds:.0f} s"]
+        )
     head = ["policy", "best rate", f"seconds to {target} %", f"% after {deadline} s", "end"]
     caption = f"<b>{task.title}, {cluster.name}:</b> {cluster.description}. Steps vary by {100 * cluster.jitter:g} %."
     return Table(caption, head, rows)

@@ -99,12 +99,17 @@ class Laboratory:
         task = self.task
         samples = self.budget(setup)
         probe = self.probe(setup, samples, seed)
-        # The probe's losses identify the sequence of updates. So BSP trains once for several clusters, and a changed policy or
-        # optimizer trains again.
+        # The probe's losses identify the sequence of updates. So BSP trains once for several clusters, and a changed
+        # policy or optimizer trains again.
         losses = [point["test_loss"] for point in probe["evaluations"]]
         key = repr((losses, setup.cluster.bandwidth, task.model, task.data, Path(task.path).name, rate))
         file = self.folder / f"{hashlib.sha256(key.encode()).hexdigest()[:16]}.json"
-        settings = [f"model.name={task.model}", f"data.name={task.data}", f"data.path={json.dumps(task.path)}", f"optimizer.lr={rate}"]
+        settings = [
+            f"model.name={task.model}",
+            f"data.name={task.data}",
+            f"data.path={json.dumps(task.path)}",
+            f"optimizer.lr={rate}",
+        ]
         with self.locks.setdefault(file, threading.Lock()):
             note = " (trained before)" if file.exists() else ""
             if not file.exists():
@@ -119,7 +124,10 @@ class Laboratory:
             accuracy = [100 * point["test_accuracy"] for point in run["evaluations"]]
             assert len(accuracy) == len(seconds)
             curve = Curve([0, *seconds], [GUESSING, *accuracy], 100 * run["validation_accuracy"])
-        print(f"  {setup.cluster.name}, {setup.name()}, rate {rate:g}, seed {seed}: {curve.validation:.1f} %{note}", flush=True)
+        print(
+            f"  {setup.cluster.name}, {setup.name()}, rate {rate:g}, seed {seed}: {curve.validation:.1f} %{note}",
+            flush=True,
+        )
         return curve
 
     def series(self, setup: Setup) -> Series:
@@ -127,7 +135,9 @@ class Laboratory:
         if setup.rate:
             grid = {setup.rate: self.train(setup, setup.rate, 1)}
         else:
-            grid = search(lambda rate: self.train(setup, rate, 1), self.task.first_rate * setup.recipe.first_rate_factor)
+            grid = search(
+                lambda rate: self.train(setup, rate, 1), self.task.first_rate * setup.recipe.first_rate_factor
+            )
         rate = best_rate(grid)
         others = [self.train(setup, rate, seed) for seed in self.seeds[1:]]
         return Series(grid, rate, [grid[rate], *others])

@@ -32,7 +32,9 @@ CASES = {  # 1 - (1 - p)^6 is a half, or the mean number of the late is two
 
 
 def seconds_to(run, target):
-    return next((evaluation["seconds"] for evaluation in run["evaluations"] if evaluation["test_accuracy"] >= target), math.inf)
+    return next(
+        (evaluation["seconds"] for evaluation in run["evaluations"] if evaluation["test_accuracy"] >= target), math.inf
+    )
 
 
 def main():
@@ -40,8 +42,13 @@ def main():
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--samples", type=int, default=60_000)
     args = parser.parse_args()
-    settings = {"model.name": "mlp", "data.name": "fashion_mnist", "train.samples": args.samples,
-                "train.eval_every_samples": args.samples // 60, "optimizer.lr": 0.2}
+    settings = {
+        "model.name": "mlp",
+        "data.name": "fashion_mnist",
+        "train.samples": args.samples,
+        "train.eval_every_samples": args.samples // 60,
+        "optimizer.lr": 0.2,
+    }
     for name, (worker, policies) in CASES.items():
         result = sim.compare(sim.cluster({"workers": [worker]}), policies, train=settings, seeds=args.seeds)
         bsp = result["bsp"].by_seed
@@ -52,8 +59,11 @@ def main():
                 target = other["evaluations"][-1]["test_accuracy"] - 0.01
                 ratios.append(seconds_to(run, target) / seconds_to(other, target))
             mean = math.exp(sum(map(math.log, ratios)) / len(ratios))
-            print(f"{outcome.policy:18}{mean:6.2f}{outcome.test_accuracy:8.4f}"
-                  f"{sum(outcome.bytes.values()) / 1e6:7.0f} MB", flush=True)
+            print(
+                f"{outcome.policy:18}{mean:6.2f}{outcome.test_accuracy:8.4f}"
+                f"{sum(outcome.bytes.values()) / 1e6:7.0f} MB",
+                flush=True,
+            )
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How much longer does a simulation take with a policy in Python? 1,000 workers, processor time, in turns.
 
-    PYTHONPATH=build/release/python .venv/bin/python bench/simulated/own_policy.py       about half a minute
+PYTHONPATH=build/release/python .venv/bin/python bench/simulated/own_policy.py       about half a minute
 """
 
 import pathlib

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""How much throughput does each policy give up for fresher gradients? This simulates built-in clusters for half a minute."""
+"""How much throughput does each policy give up for fresher gradients?
+
+This simulates built-in clusters for half a minute.
+"""
 
 import argparse
 import json
@@ -11,7 +14,16 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 import live
 
 CLUSTERS = ["gpu_generations", "one_slow_of_eight", "shared_gpus", "heavy_tail", "stalls"]
-POLICIES = ["ssp:15", "dssp_literal:3-15", "dssp:3-15", "dssp:3-3", "dssp:15-15", "elastic_bsp:15", "ringmaster", "asp"]
+POLICIES = [
+    "ssp:15",
+    "dssp_literal:3-15",
+    "dssp:3-15",
+    "dssp:3-3",
+    "dssp:15-15",
+    "elastic_bsp:15",
+    "ringmaster",
+    "asp",
+]
 SEEDS = 3
 STEPS = 1000
 

@@ -34,7 +34,9 @@ def geometric_median(points):
 def longest_superstep(pushes):
     """Returns the most steps that a worker makes between two barriers. Only a barrier's update has several pushes."""
     most, steps = 0, collections.Counter()
-    for workers in numpy.split(pushes["worker"], numpy.flatnonzero(numpy.diff(pushes["version"] + pushes["staleness"])) + 1):
+    for workers in numpy.split(
+        pushes["worker"], numpy.flatnonzero(numpy.diff(pushes["version"] + pushes["staleness"])) + 1
+    ):
         steps.update(workers.tolist())
         if len(workers) > 1:
             most, steps = max(most, *steps.values()), collections.Counter()
@@ -42,7 +44,10 @@ def longest_superstep(pushes):
 
 
 def loss(versions, step, points):
-    """Returns the sum over all steps. `versions` has each gradient's version, in the order in which they are applied."""
+    """Returns the sum over all steps.
+
+    `versions` has each gradient's version, in the order in which they are applied.
+    """
     models = [numpy.zeros(points.shape[1])]
     losses = []
     for t, (version, point) in enumerate(zip(versions, points), 1):
@@ -50,7 +55,9 @@ def loss(versions, step, points):
         losses.append(numpy.linalg.norm(away))
         models.append(models[-1] - step / math.sqrt(t) * away / max(losses[-1], 1e-12))
     middle = (numpy.min(models, axis=0) + numpy.max(models, axis=0)) / 2
-    assert numpy.linalg.norm(models - middle, axis=1).max() <= DIAMETER / 2, "the theorem wants models that stay near each other"
+    assert numpy.linalg.norm(models - middle, axis=1).max() <= DIAMETER / 2, (
+        "the theorem wants models that stay near each other"
+    )
     return sum(losses)
 
 

@@ -1,4 +1,7 @@
-"""How much traffic do a low-rank code and quantized pulls save? This writes the table of docs/explanation/low-rank.md."""
+"""How much traffic do a low-rank code and quantized pulls save?
+
+This writes the table of docs/explanation/low-rank.md.
+"""
 
 import json
 import pathlib
@@ -8,8 +11,16 @@ import sys
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
 
-JOB = "sim --train examples/demo.toml --cluster examples/clusters/slow_links.json --set train.batch_size=8 --steps 50 --json".split()
-CASES = [("bsp", "float32"), ("grouped:s=1,d=3", "float32"), ("lowrank(frc:s=1)", "float32"), ("lowrank(frc:s=1)", "int4")]
+JOB = (
+    "sim --train examples/demo.toml --cluster examples/clusters/slow_links.json --set train.batch_size=8 --steps 50 "
+    "--json"
+).split()
+CASES = [
+    ("bsp", "float32"),
+    ("grouped:s=1,d=3", "float32"),
+    ("lowrank(frc:s=1)", "float32"),
+    ("lowrank(frc:s=1)", "int4"),
+]
 
 
 def simulate(code: str, pulls: str) -> dict:
@@ -23,8 +34,20 @@ def main() -> None:
     for (code, pulls), run in zip(CASES, runs):
         sizes = [f"{run['bytes'][direction] / 1e6:.1f} MB" for direction in ("pushed", "pulled")]
         share = sum(run["bytes"].values()) / sum(runs[0]["bytes"].values())
-        rows.append([f"`{code}`", f"`{pulls}`", *sizes, f"{share:.1%}", f"{run['seconds']:.1f} s", f"{run['test_accuracy']:.1%}"])
-    table = live.table(["policy or code", "pulls", "pushed", "pulled", "both, relative to `bsp`", "virtual time", "test accuracy"], rows)
+        rows.append(
+            [
+                f"`{code}`",
+                f"`{pulls}`",
+                *sizes,
+                f"{share:.1%}",
+                f"{run['seconds']:.1f} s",
+                f"{run['test_accuracy']:.1%}",
+            ]
+        )
+    table = live.table(
+        ["policy or code", "pulls", "pushed", "pulled", "both, relative to `bsp`", "virtual time", "test accuracy"],
+        rows,
+    )
     print(table)
     live.publish("docs/explanation/low-rank.md", "traffic", table)
 

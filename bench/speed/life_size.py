@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""How much time does a second machine save in jobs with their real number of weights and the step time of a consumer GPU?
+"""How much time does a second machine save in jobs with their real number of weights and the step time of a consumer
+GPU?
 
 Paceline runs with --merge, and DDP makes exact steps.
-The script sleeps where a GPU would compute: a third in the forward pass, and the rest between the layers of the backward pass.
-Its gradients are noise, so it measures the time of the same steps, and says nothing about learning. "Steady" is the second half
-of a run. The two hosts are network namespaces, so this needs root, and two idle cores. The cache keeps each last result.
+The script sleeps where a GPU would compute: a third in the forward pass, and the rest between the layers of the
+backward pass. Its gradients are noise, so it measures the time of the same steps, and says nothing about learning.
+"Steady" is the second half of a run. The two hosts are network namespaces, so this needs root, and two idle cores. The
+cache keeps each last result.
 
     bench/speed/life_size.py alone paceline ddp                  measures everything in about 20 minutes
     bench/speed/life_size.py paceline --job lora --megabits 100  measures one run
@@ -48,7 +50,8 @@ JOBS = {
     "lora": Job("8B QLoRA", 42, 128, 8, 0.85),
     "gpt2": Job("GPT-2", 124, 64, 256, 2.4),
 }
-SECONDS = {"alone": 12, "paceline": 120, "ddp": 3}  # Length of a run, as one GPU's time. Only Paceline's steps change over time.
+# Length of a run, as one GPU's time. Only Paceline's steps change over time.
+SECONDS = {"alone": 12, "paceline": 120, "ddp": 3}
 START_STEPS = 20
 CLUSTER_CASES = [(name, slowdown) for slowdown in (1, 3) for name in ("lora", "gpt2")]
 CLUSTER_STEPS = {"ddp": 8, "paceline": 24}
@@ -84,7 +87,9 @@ def model_of(job: Job) -> nn.Module:
             step, values = int(indices[0]) // job.batch, 1 + indices % 7 / 7
             for i, weight in enumerate(self.weights):
                 offset = (7919 * step + 104729 * i) % (3 * size)
-                values = Layer.apply(values, weight, noise[offset : offset + size], begin + seconds * (1 - 2 / 3 * i / job.tensors))
+                values = Layer.apply(
+                    values, weight, noise[offset : offset + size], begin + seconds * (1 - 2 / 3 * i / job.tensors)
+                )
             time.sleep(max(0.0, begin + seconds / 3 - time.perf_counter()))  # A GPU would compute the forward pass.
             return values
 
@@ -138,7 +143,9 @@ def measure(tool: str, name: str, megabits: int, folder: pathlib.Path, stop: int
     with live.hosts(2, megabits) as hosts:
         if tool == "ddp":
             return live.train_plain(script, hosts, folder)
-        [result] = live.train([live.Run(script, [live.Machine(hosts[0], ["--merge"]), live.Machine(hosts[1])])], keep_in=folder)
+        [result] = live.train(
+            [live.Run(script, [live.Machine(hosts[0], ["--merge"]), live.Machine(hosts[1])])], keep_in=folder
+        )
     print(f"{name} at {megabits} Mbit/s: {result['summary']['reason']}", file=sys.stderr)
     # The metrics have one line a second, so this step is an upper bound.
     lines = map(json.loads, (folder / "0/runs/latest/metrics.jsonl").read_text().splitlines())
@@ -156,7 +163,9 @@ def measure_cluster(tool: str, name: str, slowdown: int, folder: pathlib.Path) -
     """Each host has one core."""
     script, cores = [FILE, tool, "--job", name, "--work", *[CLUSTER_STEPS[tool]] * 2], sorted(os.sched_getaffinity(0))
     with live.hosts(2, 0) as hosts:
-        first, second = ([*host, "taskset", "-c", cores[i], "env", f"BENCH_SLOWDOWN={slowdown**i}"] for i, host in enumerate(hosts))
+        first, second = (
+            [*host, "taskset", "-c", cores[i], "env", f"BENCH_SLOWDOWN={slowdown**i}"] for i, host in enumerate(hosts)
+        )
         run = live.Run(script, [live.Machine(first, ["--exchange", "collective", "--exact"]), live.Machine(second)])
         return live.train_plain(script, [first, second], folder) if tool == "ddp" else live.train([run], folder)[0]
 
@@ -184,7 +193,9 @@ def row_of(name: str, megabits: int) -> dict:
         row["DDP"] = alone["steady"] / ddp["steady"]
     if alone and ours:
         row["Paceline, steady"] = alone["steady"] / ours["steady"]
-        row["with its start"] = (alone["seconds"] + (ours["steps"] - alone["steps"]) * alone["steady"]) / ours["seconds"]
+        row["with its start"] = (alone["seconds"] + (ours["steps"] - alone["steps"]) * alone["steady"]) / ours[
+            "seconds"
+        ]
     if ours:
         row |= {"claimed": ours["summary"]["speedup"], "steps a merge": ours["summary"]["local_steps"]}
         row |= {"bits a weight": ours["bits"], "both train by step": ours["both"]}
@@ -195,16 +206,26 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("tools", nargs="*", metavar="TOOL", help=f"what to measure anew: {', '.join(SECONDS)}")
     parser.add_argument("--job", nargs="+", choices=JOBS, default=list(JOBS))
-    parser.add_argument("--megabits", nargs="+", type=int, default=[1000, 100], help="the link's Mbit/s (default: 1000 100)")
-    parser.add_argument("--starts", type=int, default=0, help=f"runs of {START_STEPS} steps that start beside two spinning processes")
-    parser.add_argument("--cluster", action="store_true", help="compare with DDP on an unlimited link, also with a slow host")
+    parser.add_argument(
+        "--megabits", nargs="+", type=int, default=[1000, 100], help="the link's Mbit/s (default: 1000 100)"
+    )
+    parser.add_argument(
+        "--starts", type=int, default=0, help=f"runs of {START_STEPS} steps that start beside two spinning processes"
+    )
+    parser.add_argument(
+        "--cluster", action="store_true", help="compare with DDP on an unlimited link, also with a slow host"
+    )
     parser.add_argument("--keep", type=pathlib.Path, metavar="FOLDER", help="keep the runs' folders there")
     parser.add_argument("--work", nargs=2, type=int, help=argparse.SUPPRESS)
     args = parser.parse_args()
     torch.set_num_threads(1)
     if args.work:
         job = JOBS[args.job[0]]
-        return work(args.tools[0], job._replace(step_seconds=job.step_seconds * int(os.environ.get("BENCH_SLOWDOWN", 1))), *args.work)
+        return work(
+            args.tools[0],
+            job._replace(step_seconds=job.step_seconds * int(os.environ.get("BENCH_SLOWDOWN", 1))),
+            *args.work,
+        )
     if set(args.tools) - set(SECONDS):
         parser.error(f"the tools are {', '.join(SECONDS)}")
     CACHE.mkdir(parents=True, exist_ok=True)
@@ -217,7 +238,9 @@ def main() -> None:
             print(f"start {number}: {busy_start(*case, folder)}", flush=True)
     for (name, slowdown), tool in itertools.product(CLUSTER_CASES if args.cluster else (), CLUSTER_STEPS):
         with live.new_folder(f"{tool}-{name}-{slowdown}", args.keep) as folder:
-            path_of(tool, name, f"cluster-{slowdown}").write_text(json.dumps(measure_cluster(tool, name, slowdown, folder)))
+            path_of(tool, name, f"cluster-{slowdown}").write_text(
+                json.dumps(measure_cluster(tool, name, slowdown, folder))
+            )
     speedups = ["DDP", "Paceline, steady"]
     details = ["with its start", "claimed", "steps a merge", "bits a weight", "both train by step"]
     limited, unlimited = [row_of(*case) for case in cases], [cluster_row(*case) for case in CLUSTER_CASES]

@@ -1,6 +1,7 @@
 """Does quantization cost learning? This writes the table of docs/explanation/quantization.md.
 
-Two workers train whole batches under ElasticBSP. The main script always pulls exact weights, so a step floor makes it the slower worker.
+Two workers train whole batches under ElasticBSP. The main script always pulls exact weights, so a step floor makes it
+the slower worker.
 """
 
 import pathlib
@@ -13,7 +14,11 @@ import tasks
 import torch
 
 STEPS, SEEDS, FLOORS_MS = 400, (1, 2, 3), "50,25"
-TASKS = {"cnn": "CNN with batch norm, SGD", "gpt": "small GPT with embeddings, AdamW", "lora": "LoRA in bfloat16, AdamW"}
+TASKS = {
+    "cnn": "CNN with batch norm, SGD",
+    "gpt": "small GPT with embeddings, AdamW",
+    "lora": "LoRA in bfloat16, AdamW",
+}
 
 
 def work(name: str, seed: int) -> None:
@@ -36,7 +41,16 @@ def work(name: str, seed: int) -> None:
 
 
 def final_loss(name: str, compression: str, seed: int) -> float:
-    options = ["--sync", "elastic_bsp", "--split-batches", "off", "--step-floor-ms", FLOORS_MS, "--set", f"sync.compression={compression}"]
+    options = [
+        "--sync",
+        "elastic_bsp",
+        "--split-batches",
+        "off",
+        "--step-floor-ms",
+        FLOORS_MS,
+        "--set",
+        f"sync.compression={compression}",
+    ]
     (report,) = live.train([live.Run([__file__, name, seed], [live.Machine(options=options, workers=2)])])
     assert report["summary"]["compression"] == compression
     return report["loss"]
@@ -47,11 +61,19 @@ def main() -> None:
     tasks.pretrained()
     rows = []
     for name, title in TASKS.items():
-        plain, quantized = ([final_loss(name, compression, seed) for seed in SEEDS] for compression in ("float32", "int4"))
+        plain, quantized = (
+            [final_loss(name, compression, seed) for seed in SEEDS] for compression in ("float32", "int4")
+        )
         change = statistics.mean(quantized) / statistics.mean(plain) - 1
-        rows.append([title, *(", ".join(f"{loss:.4f}" for loss in losses) for losses in (plain, quantized)), f"{change:+.2%}"])
+        rows.append(
+            [title, *(", ".join(f"{loss:.4f}" for loss in losses) for losses in (plain, quantized)), f"{change:+.2%}"]
+        )
         print(*rows[-1], sep=" | ", flush=True)
-    live.publish("docs/explanation/quantization.md", "losses", live.table(["task", "`float32`", "`int4`", "change of the mean"], rows))
+    live.publish(
+        "docs/explanation/quantization.md",
+        "losses",
+        live.table(["task", "`float32`", "`int4`", "change of the mean"], rows),
+    )
 
 
 if __name__ == "__main__":

@@ -47,7 +47,9 @@ def train_small(name: str, steps: int, seed: int) -> None:
     scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: tasks.schedule(step, steps))
     loader = DataLoader(Subset(task.train, task.order(seed, steps)), task.batch)
     live.wait_for_all()
-    model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
+    model, optimizer, loader, scheduler = paceline.prepare(
+        model, optimizer, loader, scheduler, depends_on_iteration_count=False
+    )
     begun = None
     for inputs, targets in loader:
         begun = begun or time.perf_counter()
@@ -62,8 +64,16 @@ def train_small(name: str, steps: int, seed: int) -> None:
 def row_of(name: str, speeds: str, possible: float, result: dict, seconds_alone: float, loss_alone: float) -> dict:
     """`seconds_alone` is the time that one machine needs for the result's loss."""
     summary = result["summary"]
-    row = [name, speeds, possible, seconds_alone / result["seconds"], result["seconds"],
-           result["loss"], loss_alone, summary["reason"].partition(", because")[0]]
+    row = [
+        name,
+        speeds,
+        possible,
+        seconds_alone / result["seconds"],
+        result["seconds"],
+        result["loss"],
+        loss_alone,
+        summary["reason"].partition(", because")[0],
+    ]
     print(*row, file=sys.stderr, flush=True)
     return dict(zip(HEAD, row))
 
@@ -79,8 +89,19 @@ def measure(args: argparse.Namespace, cases: list[tuple[str, str, float, list[li
         results = live.train([live.Run([*script, name], machines) for name, *_, machines in group])
         for (name, speeds, possible, _), result in zip(group, results):
             task = tasks.Task(name)
-            steps = tasks.equivalent_steps(result["loss"], args.steps, lambda budget: task.loss_alone(args.seed, budget))
-            rows.append(row_of(name, speeds, possible, result, steps * args.floor_ms / 1000, task.loss_alone(args.seed, args.steps)))
+            steps = tasks.equivalent_steps(
+                result["loss"], args.steps, lambda budget: task.loss_alone(args.seed, budget)
+            )
+            rows.append(
+                row_of(
+                    name,
+                    speeds,
+                    possible,
+                    result,
+                    steps * args.floor_ms / 1000,
+                    task.loss_alone(args.seed, args.steps),
+                )
+            )
     return rows
 
 
@@ -88,7 +109,9 @@ def on_one_host(args: argparse.Namespace, slowness: list[int]) -> list[dict]:
     floors = ",".join(str(args.floor_ms * factor) for factor in slowness)
     machine = live.Machine(options=["--step-floor-ms", floors], workers=len(slowness))
     speeds = ", ".join("1" if factor == 1 else f"1/{factor}" for factor in slowness)
-    return measure(args, [(name, speeds, sum(1 / factor for factor in slowness), [machine]) for name in args.tasks or tasks.NAMES])
+    return measure(
+        args, [(name, speeds, sum(1 / factor for factor in slowness), [machine]) for name in args.tasks or tasks.NAMES]
+    )
 
 
 def harm(args: argparse.Namespace) -> list[dict]:
@@ -96,8 +119,10 @@ def harm(args: argparse.Namespace) -> list[dict]:
         cases = []
         for name in args.tasks or ["gpt"]:
             first, second = stack.enter_context(live.hosts(2, 1000))
-            machines = [live.Machine(first, ["--step-floor-ms", args.floor_ms]),
-                        live.Machine(second, ["--step-floor-ms", args.floor_ms * 50])]
+            machines = [
+                live.Machine(first, ["--step-floor-ms", args.floor_ms]),
+                live.Machine(second, ["--step-floor-ms", args.floor_ms * 50]),
+            ]
             cases.append((name, "1, 1/50", 1 + 1 / 50, machines))
         return measure(args, cases)
 
@@ -127,7 +152,9 @@ def main() -> None:
     parser.add_argument("cases", nargs="+", choices=[*CASES, "baselines", "worker"], metavar="CASE")
     parser.add_argument("--tasks", nargs="+", choices=tasks.NAMES, help="default: the four small ones; gpt for `harm`")
     parser.add_argument("--steps", type=int, default=300, help="of a small task (default: 300)")
-    parser.add_argument("--floor-ms", type=int, default=160, help="the time of a whole batch at speed 1 (default: 160)")
+    parser.add_argument(
+        "--floor-ms", type=int, default=160, help="the time of a whole batch at speed 1 (default: 160)"
+    )
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=1, help="runs of a case that train side by side (default: 1)")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")

@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """How much sooner do three workers end than one, under Paceline, DDP and torchft, if two of them stall?
 
-A small network trains with the same global batches under each tool. The workers sleep instead of computing, 240 ms for a whole
-batch. In the case `stall`, all workers but the first pause inside a step for 2 s, after every 3 s of work on average.
-Each tool has its default timeouts. torchft needs an old opentelemetry, so it gets a folder of its own:
+A small network trains with the same global batches under each tool. The workers sleep instead of computing, 240 ms for
+a whole batch. In the case `stall`, all workers but the first pause inside a step for 2 s, after every 3 s of work on
+average. Each tool has its default timeouts. torchft needs an old opentelemetry, so it gets a folder of its own:
 
-    .venv/bin/pip install --target build/torchft opentelemetry-sdk==1.39.0 opentelemetry-exporter-otlp-proto-http==1.39.0
-    .venv/bin/pip install --target build/torchft --no-deps torchft==0.2.0
+    .venv/bin/pip install --target build/torchft opentelemetry-sdk==1.39.0
+    opentelemetry-exporter-otlp-proto-http==1.39.0 .venv/bin/pip install --target build/torchft --no-deps
+    torchft==0.2.0
     PYTHONPATH=build/torchft .venv/bin/python bench/speed/stalls.py      about four minutes
 """
 
@@ -49,16 +50,27 @@ def work(args: argparse.Namespace) -> None:
         model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
         rank = paceline.rank()
     elif args.tool != "alone":
-        distributed.init_process_group("gloo", init_method=pathlib.Path("store").resolve().as_uri(), rank=rank, world_size=WORKERS)
+        distributed.init_process_group(
+            "gloo", init_method=pathlib.Path("store").resolve().as_uri(), rank=rank, world_size=WORKERS
+        )
         if args.tool == "DDP":
             model = nn.parallel.DistributedDataParallel(model)
         else:
             import torchft
 
             store = distributed.TCPStore("localhost", 0, is_master=True)
-            manager = torchft.Manager(torchft.ProcessGroupGloo(), model.load_state_dict, model.state_dict, min_replica_size=1,
-                                      rank=0, world_size=1, store_addr="localhost", store_port=store.port, hostname="localhost",
-                                      init_sync=False)
+            manager = torchft.Manager(
+                torchft.ProcessGroupGloo(),
+                model.load_state_dict,
+                model.state_dict,
+                min_replica_size=1,
+                rank=0,
+                world_size=1,
+                store_addr="localhost",
+                store_port=store.port,
+                hostname="localhost",
+                init_sync=False,
+            )
             model, optimizer = torchft.DistributedDataParallel(manager, model), torchft.Optimizer(manager, optimizer)
         part = slice(rank, None, WORKERS)
         distributed.barrier()
@@ -74,7 +86,9 @@ def work(args: argparse.Namespace) -> None:
             nn.functional.mse_loss(model(inputs[part]), targets[part]).backward()
             optimizer.step()
     if rank == 0:
-        live.report(seconds=time.perf_counter() - began, weights=nn.utils.parameters_to_vector(network.parameters()).tolist())
+        live.report(
+            seconds=time.perf_counter() - began, weights=nn.utils.parameters_to_vector(network.parameters()).tolist()
+        )
     if distributed.is_initialized():
         distributed.barrier()
         os._exit(0)  # Destroying gloo's process group sometimes hangs.
@@ -95,8 +109,10 @@ def train(tool: str, case: str, steps: int) -> dict:
             lighthouse = LighthouseServer("[::]:0", min_replicas=WORKERS)
             stack.callback(lighthouse.shutdown)
             environment["TORCHFT_LIGHTHOUSE"] = lighthouse.address()
-        workers = [stack.enter_context(live.process(sys.executable, *script, "--rank", rank, cwd=folder, env=environment))
-                   for rank in range(1 if tool == "alone" else WORKERS)]
+        workers = [
+            stack.enter_context(live.process(sys.executable, *script, "--rank", rank, cwd=folder, env=environment))
+            for rank in range(1 if tool == "alone" else WORKERS)
+        ]
         if any(worker.wait(live.DEADLINE) for worker in workers):
             sys.exit(f"{tool} has failed.")
         return json.loads((folder / "result.json").read_text())

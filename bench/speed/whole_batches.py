@@ -1,6 +1,9 @@
-"""How much do workers learn under ElasticBSP if each step has only one item? This writes the table of docs/explanation/learning.md.
+"""How much do workers learn under ElasticBSP if each step has only one item?
 
-A small network learns to remove noise from images. Step floors imitate the workers' speeds: every second worker is half as fast.
+This writes the table of docs/explanation/learning.md.
+
+A small network learns to remove noise from images. Step floors imitate the workers' speeds: every second worker is
+half as fast.
 """
 
 import pathlib
@@ -23,7 +26,11 @@ def train(name: str, rate: float, seed: int, steps: int = STEPS, prepare=lambda 
     torch.manual_seed(seed)
     images = nn.functional.avg_pool2d(samples.images(HELD_OUT + steps)[0], 2)
     model = nn.Sequential(
-        nn.Conv2d(1, 16, 3, padding=1), nn.SiLU(), nn.Conv2d(16, 16, 3, padding=1), nn.SiLU(), nn.Conv2d(16, 1, 3, padding=1)
+        nn.Conv2d(1, 16, 3, padding=1),
+        nn.SiLU(),
+        nn.Conv2d(16, 16, 3, padding=1),
+        nn.SiLU(),
+        nn.Conv2d(16, 1, 3, padding=1),
     )
     optimizer = getattr(torch.optim, name)(model.parameters(), rate, **({"momentum": 0.9} if name == "SGD" else {}))
     scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, steps)
@@ -54,7 +61,9 @@ def work(name: str, rate: str, seed: str) -> None:
 
 def losses(name: str, rate: float, floors: tuple[int, ...], seed: int) -> list[float]:
     options = ["--sync", "elastic_bsp", "--step-floor-ms", ",".join(map(str, floors))]
-    (report,) = live.train([live.Run([__file__, name, rate, seed], [live.Machine(options=options, workers=len(floors))])])
+    (report,) = live.train(
+        [live.Run([__file__, name, rate, seed], [live.Machine(options=options, workers=len(floors))])]
+    )
     steps_meanwhile = round(STEPS / sum(floors[0] / floor for floor in floors))
     return [train(name, rate, seed), train(name, rate, seed, steps_meanwhile), report["loss"]]
 
@@ -66,7 +75,13 @@ def main() -> None:
             columns = zip(*(losses(name, rate, floors, seed) for seed in SEEDS))
             rows.append([f"{name}, {rate}", len(floors), *(f"{statistics.mean(column):.3f}" for column in columns)])
             print(*rows[-1], flush=True)
-    head = ["optimizer and rate", "workers", "alone, all steps", "alone, the first worker's share of the steps", "`elastic_bsp`"]
+    head = [
+        "optimizer and rate",
+        "workers",
+        "alone, all steps",
+        "alone, the first worker's share of the steps",
+        "`elastic_bsp`",
+    ]
     live.publish("docs/explanation/learning.md", "whole batches", live.table(head, rows))
 
 

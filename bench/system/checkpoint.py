@@ -21,9 +21,18 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 def train(programs, steps, every):
     """Returns the seconds of training, and how many checkpoints were written meanwhile."""
     with tempfile.TemporaryDirectory() as folder:
-        settings = {"run.dir": folder, "run.seed": 1, "run.checkpoint_every": every, "train.samples": steps * 64,
-                    "train.batch_size": 32, "train.evaluate": "false", "optimizer.lr": 0.01, "optimizer.momentum": 0.9,
-                    "cluster.workers": 2, "model.program": programs / "large_worker"}
+        settings = {
+            "run.dir": folder,
+            "run.seed": 1,
+            "run.checkpoint_every": every,
+            "train.samples": steps * 64,
+            "train.batch_size": 32,
+            "train.evaluate": "false",
+            "optimizer.lr": 0.01,
+            "optimizer.momentum": 0.9,
+            "cluster.workers": 2,
+            "model.program": programs / "large_worker",
+        }
         config = pathlib.Path(folder) / "run.toml"
         config.write_text("")
         command = [programs / "paceline", "train", config, "--sync", "bsp", "--json"]
@@ -38,7 +47,9 @@ def train(programs, steps, every):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs")
+    parser.add_argument(
+        "--paceline", type=pathlib.Path, default=ROOT / "build/release/bin", help="folder of the programs"
+    )
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--steps", type=int, default=200)
     args = parser.parse_args()

@@ -1,22 +1,24 @@
 #!/usr/bin/env python3
 """How much memory does each host need beyond the script, and how evenly are the links loaded?
 
-Trains a stack of dense layers with AdamW, first alone and then with `paceline run` on hosts that are network namespaces. The run
-writes checkpoints. Of three or more hosts the last one joins after a quarter of the steps, so it gets the optimizer's state too.
-A floor under each step makes the hosts equally fast. Without it they compete for this machine's cores, and some sit out.
-It needs root. BUILD_BIN may name another build than build/release/bin.
+Trains a stack of dense layers with AdamW, first alone and then with `paceline run` on hosts that are network
+namespaces. The run writes checkpoints. Of three or more hosts the last one joins after a quarter of the steps, so it
+gets the optimizer's state too. A floor under each step makes the hosts equally fast. Without it they compete for this
+machine's cores, and some sit out. It needs root. BUILD_BIN may name another build than build/release/bin.
 
     bench/system/memory.py --hosts 4 --millions 25
     bench/system/memory.py --hosts 2 --millions 150 --steps 40
     bench/system/memory.py --hosts 1 --workers 2 -- --sync bsp
 
-A host's memory is the sum over its processes, sampled 20 times a second: the anonymous and the shared memory as PSS, and all
-mapped pages of files. The hosts of this test share their libraries, so each host counts those in full, once for each program.
-"At most" adds up the kernel's own peak of each process. It misses no short peak, but counts shared pages several times.
-"On disk" are the files without a name that hold replicas. The kernel may cache them, and can take that memory back.
+A host's memory is the sum over its processes, sampled 20 times a second: the anonymous and the shared memory as PSS,
+and all mapped pages of files. The hosts of this test share their libraries, so each host counts those in full, once
+for each program. "At most" adds up the kernel's own peak of each process. It misses no short peak, but counts shared
+pages several times. "On disk" are the files without a name that hold replicas. The kernel may cache them, and can take
+that memory back.
 
-The limit for the links applies from the first step of the last host to the end, checkpoints included. Before that, the last link is
-idle, and the first one sends a replica to each host once. The table also has the ratio for the whole run, which depends on its length.
+The limit for the links applies from the first step of the last host to the end, checkpoints included. Before that, the
+last link is idle, and the first one sends a replica to each host once. The table also has the ratio for the whole run,
+which depends on its length.
 """
 
 import argparse
@@ -87,7 +89,11 @@ class Peaks:
         for pid in pids:
             process = pathlib.Path("/proc", str(pid))
             with contextlib.suppress(OSError, KeyError):  # It has ended.
-                status, shares, program = fields(process / "status"), fields(process / "smaps_rollup"), (process / "exe").readlink()
+                status, shares, program = (
+                    fields(process / "status"),
+                    fields(process / "smaps_rollup"),
+                    (process / "exe").readlink(),
+                )
                 memory += shares["Pss_Anon"] + shares["Pss_Shmem"]
                 mapped[program] = max(mapped[program], status["RssFile"])
                 self.of_processes[pid] = status["VmHWM"]
@@ -137,7 +143,9 @@ def train_alone(args, folder):
 
 
 def train_together(args, folder):
-    """Returns each host's peaks, the bytes on its link in the whole run and before all hosts trained, and the run's summary."""
+    """Returns each host's peaks, the bytes on its link in the whole run and before all hosts trained, and the run's
+    summary.
+    """
     progress = folder / "step"
     progress.write_text("0")
     script = [folder / "train.py", args.millions, args.steps, progress]
@@ -171,7 +179,9 @@ def main():
     parser.add_argument("--steps", type=int, default=240)
     parser.add_argument("--step-floor-ms", type=int, default=4000, help="least time for a whole batch")
     parser.add_argument("--keep", type=pathlib.Path, help="keep the runs in this new folder")
-    parser.add_argument("options", nargs="*", default=["--merge"], help="for `paceline run`, after -- (default: --merge)")
+    parser.add_argument(
+        "options", nargs="*", default=["--merge"], help="for `paceline run`, after -- (default: --merge)"
+    )
     args = parser.parse_args()
     with tempfile.TemporaryDirectory(dir="/var/tmp") as temporary:  # /tmp may be memory.
         folder = (args.keep or pathlib.Path(temporary)).resolve()
@@ -184,16 +194,25 @@ def main():
     extra = [(peak.memory - args.workers * alone.memory) / parameters for peak in peaks]
     together = [end - start for start, end in zip(before, whole)]
     print(f"The script alone needs {alone.memory / 1e6:.0f} MB. The workers made {summary['steps']} steps.\n")
-    print("| host | peak, MB | beyond the script, bytes a parameter | at most | on disk | link, MB | link / mean | in the whole run |")
+    print(
+        "| host | peak, MB | beyond the script, bytes a parameter | at most | on disk | link, "
+        "MB | link / mean | in the whole run |"
+    )
     print("|---|---|---|---|---|---|---|---|")
     for i, peak in enumerate(peaks):
         at_most = (peak.at_most - args.workers * alone.at_most) / parameters
         memory = f"{peak.memory / 1e6:.0f} | {extra[i]:.1f} | {at_most:.1f} | {peak.disk / parameters:.0f}"
-        print(f"| {i + 1} | {memory} | {together[i] / 1e6:.0f} | {over_mean(together)[i]:.2f} | {over_mean(whole)[i]:.2f} |")
+        print(
+            f"| {i + 1} | {memory} | {together[i] / 1e6:.0f} | {over_mean(together)[i]:.2f} | "
+            f"{over_mean(whole)[i]:.2f} |"
+        )
     if min(summary["steps"]) < max(summary["steps"]) / 4:
         sys.exit("A worker has made too few steps for a fair result. Raise --steps or --step-floor-ms.")
     if max(extra) > _MAX_BYTES * args.workers or max(over_mean(together)) > _MAX_LINK:
-        sys.exit(f"A host needs more than {_MAX_BYTES} bytes a parameter for each worker, or a link more than {_MAX_LINK} times the mean.")
+        sys.exit(
+            f"A host needs more than {_MAX_BYTES} bytes a parameter for each worker, "
+            f"or a link more than {_MAX_LINK} times the mean."
+        )
 
 
 if __name__ == "__main__":

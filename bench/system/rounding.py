@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Counts the results of audits on a CPU that rounds as a GPU does. A mean must always pass, and no other loss may pass as one."""
+"""Counts the results of audits on a CPU that rounds as a GPU does.
+
+A mean must always pass, and no other loss may pass as one.
+"""
 
 import argparse
 import collections
@@ -7,7 +10,9 @@ import itertools
 import pathlib
 import sys
 
-sys.path.extend(str(pathlib.Path(__file__).resolve().parents[2] / "tests" / folder) for folder in ("", "python", "device"))
+sys.path.extend(
+    str(pathlib.Path(__file__).resolve().parents[2] / "tests" / folder) for folder in ("", "python", "device")
+)
 
 import audit_jobs
 import audit_trial
@@ -25,7 +30,9 @@ def describe(found):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--models", nargs="+", choices=MODELS, default=MODELS)
-    parser.add_argument("--precisions", nargs="+", choices=audit_jobs.PRECISIONS, default=audit_jobs.PRECISIONS, help="of the ResNets")
+    parser.add_argument(
+        "--precisions", nargs="+", choices=audit_jobs.PRECISIONS, default=audit_jobs.PRECISIONS, help="of the ResNets"
+    )
     parser.add_argument("--losses", nargs="+", choices=audit_jobs.LOSSES, default=["mean"])
     parser.add_argument("--cards", nargs="+", choices=CARDS, default=CARDS)
     parser.add_argument("--audits", type=int, default=20)

@@ -5,7 +5,8 @@
     bench/system/scaling.py --hosts 2 4 --seconds 4   makes a trial, and only prints its table
     bench/system/scaling.py --redraw                  writes the page and the chart from scaling.json
 
-The hosts are network namespaces, so this needs root. It fails unless each run trains without a failure and stops cleanly.
+The hosts are network namespaces, so this needs root. It fails unless each run trains without a failure and stops
+cleanly.
 """
 
 import argparse
@@ -41,7 +42,13 @@ optimizer.lr = 0.01
 cluster = {{ workers = 1, step_floor_ms = [{STEP_MS}] }}
 """
 PANELS = {"cpu_ms": "CPU time per push (ms)", "messages": "messages per push"}
-COLUMNS = {"hosts": "hosts", **PANELS, "pushes_per_second": "pushes/s", "start_seconds": "start (s)", "stop_seconds": "stop (s)"}
+COLUMNS = {
+    "hosts": "hosts",
+    **PANELS,
+    "pushes_per_second": "pushes/s",
+    "start_seconds": "start (s)",
+    "stop_seconds": "stop (s)",
+}
 
 
 class Cluster:
@@ -56,7 +63,9 @@ class Cluster:
         self._counts = self._folder / "counts"
         self._counts.write_bytes(bytes(8 * MESSAGE_TYPES))
         (self._folder / "run.toml").write_text(CONFIG)
-        live.call("cc", "-O2", "-shared", "-fPIC", RESULTS.with_name("count_messages.c"), "-o", self._folder / "count.so")
+        live.call(
+            "cc", "-O2", "-shared", "-fPIC", RESULTS.with_name("count_messages.c"), "-o", self._folder / "count.so"
+        )
         # Without the LibTorch worker beside it, paceline starts the Eigen worker, which needs far less memory.
         for name in ("paceline", "paceline-eigen-worker"):
             shutil.copy(live.PACELINE.with_name(name), self._folder)
@@ -84,7 +93,11 @@ class Cluster:
         return dict(zip(map(str.strip, names), array.array("Q", self._counts.read_bytes())[1:]))
 
     def pids(self) -> list[int]:
-        return [int(pid) for *_, name in self._hosts for pid in subprocess.check_output(["ip", "netns", "pids", name]).split()]
+        return [
+            int(pid)
+            for *_, name in self._hosts
+            for pid in subprocess.check_output(["ip", "netns", "pids", name]).split()
+        ]
 
     def _start_agent(self, command: str, *words: object) -> None:
         number = len(self._agents)

@@ -1,16 +1,18 @@
 #!/usr/bin/env python3
 """How much CPU time does Paceline add to a shared step of a model with many tensors?
 
-Two workers make exact steps. The first one measures the CPU time of all threads of its process. It subtracts the time of the same pass
-through a twin of the model, which Paceline does not know. The table has the medians of the split steps, so it leaves out the audits.
+Two workers make exact steps. The first one measures the CPU time of all threads of its process. It subtracts the time
+of the same pass through a twin of the model, which Paceline does not know. The table has the medians of the split
+steps, so it leaves out the audits.
 
-The models have as many tensors as a ResNet-50 and as a LoRA, but compute almost nothing. Small tensors show the work for each tensor.
-Larger ones add the work for each byte.
+The models have as many tensors as a ResNet-50 and as a LoRA, but compute almost nothing. Small tensors show the work
+for each tensor. Larger ones add the work for each byte.
 
     bench/system/step_overhead.py                      about a minute
     bench/system/step_overhead.py --device cuda --width 128
 
-`--device sim` needs tests/device in PYTHONPATH and its library in SIM_DEVICE_LIBRARY. That device's kernels count as CPU time.
+`--device sim` needs tests/device in PYTHONPATH and its library in SIM_DEVICE_LIBRARY. That device's kernels count as
+CPU time.
 """
 
 import argparse
@@ -53,7 +55,8 @@ def train(args):
         for weight in weights:
             weight.grad = None
         (Touch.apply(*weights) * batch.to(args.device)).mean().backward()
-        assert all(weight.grad is not None for weight in weights)  # The first access is slow, and each optimizer makes it.
+        # The first access is slow, and each optimizer makes it.
+        assert all(weight.grad is not None for weight in weights)
 
     def time_twin():
         began = time.process_time()
@@ -109,7 +112,12 @@ def main():
         (result,) = live.train([live.Run(script, [live.Machine(options=options, workers=2)])])
         if exchange == "collective" and result["summary"]["collective_exchanges"] < args.steps * 0.75:
             sys.exit("The workers have not used a group in the measured steps.")
-        print("{parameters:10}  {buffers:7}  {exchange:10}  {alone:9.2f}  {added:11.2f}".format(**result, exchange=exchange), flush=True)
+        print(
+            "{parameters:10}  {buffers:7}  {exchange:10}  {alone:9.2f}  {added:11.2f}".format(
+                **result, exchange=exchange
+            ),
+            flush=True,
+        )
 
 
 if __name__ == "__main__":

@@ -18,7 +18,10 @@ import tempfile
 import numpy as np
 import pandas as pd
 
-PACELINE = pathlib.Path(os.environ.get("BUILD_BIN", pathlib.Path(__file__).parents[2] / "build/release/bin")).resolve() / "paceline"
+PACELINE = (
+    pathlib.Path(os.environ.get("BUILD_BIN", pathlib.Path(__file__).parents[2] / "build/release/bin")).resolve()
+    / "paceline"
+)
 SPLITS = 5
 
 
@@ -42,13 +45,18 @@ def scores(*options):
             train.to_csv("train.csv", index=False)
             test.to_csv("test.csv", index=False)
             paceline("train", "--data", "train.csv", "--target", "target", *options)
-            results["Paceline"].append(score(truth, pd.read_csv(io.StringIO(paceline("predict", "latest", "test.csv")))["target"]))
+            results["Paceline"].append(
+                score(truth, pd.read_csv(io.StringIO(paceline("predict", "latest", "test.csv")))["target"])
+            )
             # With its default of 200 iterations, the regressor stops long before it has converged.
             rival = pipeline.make_pipeline(preprocessing.StandardScaler(), network(max_iter=1000, random_state=seed))
             rival.fit(train.drop(columns="target"), train["target"])
             results["scikit-learn"].append(score(truth, rival.predict(test)))
         for side, values in results.items():
-            print(f"{name:14} {side:13} {score.__name__} {np.mean(values):.3f}, by split {np.round(values, 3)}", flush=True)
+            print(
+                f"{name:14} {side:13} {score.__name__} {np.mean(values):.3f}, by split {np.round(values, 3)}",
+                flush=True,
+            )
 
 
 def memory():
@@ -61,7 +69,9 @@ def memory():
         command = ["time", "--format=peak %M", PACELINE, "train", "--data", file, "--target=-1", "--epochs", "0.1"]
         errors = subprocess.run(command, capture_output=True, text=True, check=True).stderr
         peak = 1024 * int(re.findall(r"peak (\d+)", errors)[-1])
-        print(f"{file}: {floats / 1e6:.0f} MB of floats, largest process {peak / 1e6:.0f} MB, ratio {peak / floats:.2f}")
+        print(
+            f"{file}: {floats / 1e6:.0f} MB of floats, largest process {peak / 1e6:.0f} MB, ratio {peak / floats:.2f}"
+        )
 
 
 if __name__ == "__main__":

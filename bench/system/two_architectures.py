@@ -4,9 +4,10 @@
     bench/system/two_architectures.py
     bench/system/two_architectures.py exact       only this kind of run
 
-This machine starts a run with the programs of `make build`. The benchmark builds the portable wheel for aarch64, and installs it beside
-PyTorch. That host joins under QEMU, and loads glibc 2.28. Exits 1 if a host has trained nothing, or if a result is wrong.
-It needs an x86-64 machine with Linux 6.7 or newer, micromamba, Debian's qemu-user-static, and `tools/setup dist`.
+This machine starts a run with the programs of `make build`. The benchmark builds the portable wheel for aarch64, and
+installs it beside PyTorch. That host joins under QEMU, and loads glibc 2.28. Exits 1 if a host has trained nothing, or
+if a result is wrong. It needs an x86-64 machine with Linux 6.7 or newer, micromamba, Debian's qemu-user-static, and
+`tools/setup dist`.
 """
 
 import argparse
@@ -30,7 +31,10 @@ _RUNS = {
     "local": ["--split-batches", "on", "--merge"],
 }
 # The kernel starts each aarch64 program under QEMU, but only in this user namespace.
-_REGISTER = "cd /proc/sys/fs && mount -t binfmt_misc none binfmt_misc && cat /usr/lib/binfmt.d/qemu-aarch64.conf >binfmt_misc/register"
+_REGISTER = (
+    "cd /proc/sys/fs && mount -t binfmt_misc none binfmt_misc && cat /usr/lib/binfmt.d/qemu-aarch64.conf "
+    ">binfmt_misc/register"
+)
 _EMULATE = ["unshare", "--map-root-user", "--mount", "sh", "-c", f'({_REGISTER}) && exec "$@"', "sh"]
 _EMULATED = {
     "QEMU_CPU": "neoverse-n1",  # The default processor has SVE, which is slow to emulate.
@@ -62,20 +66,34 @@ def script():
             samples += len(y)
     weights = torch.nn.utils.parameters_to_vector(model.parameters()).tolist()
     loss = torch.nn.functional.cross_entropy(model(inputs), labels).item()
-    live.report(system=[platform.machine(), os.confstr("CS_GNU_LIBC_VERSION")], samples=samples, weights=weights, loss=loss)
+    live.report(
+        system=[platform.machine(), os.confstr("CS_GNU_LIBC_VERSION")], samples=samples, weights=weights, loss=loss
+    )
 
 
 def install():
     """Builds the wheel, and installs it into a Python for aarch64."""
     version = "{}.{}".format(*sys.version_info)
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--upgrade", "--only-binary", ":all:"]
+    pip = [
+        sys.executable,
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--upgrade",
+        "--only-binary",
+        ":all:",
+    ]
     pip += [f"--platform=manylinux_2_{minor}_aarch64" for minor in range(17, 29)]
     pip += ["--target", _PYTHON / f"lib/python{version}/site-packages"]
     live.call(live.ROOT / "tools/dist", "aarch64")
     (wheel,) = live.ROOT.glob("dist/aarch64/*.whl")
     if not _PYTHON.exists():
         channel = ["--override-channels", "--channel", "conda-forge", "--platform", "linux-aarch64"]
-        live.call("micromamba", "create", "--quiet", "--yes", *channel, "--prefix", _PYTHON, f"python={version}", "libstdcxx")
+        live.call(
+            "micromamba", "create", "--quiet", "--yes", *channel, "--prefix", _PYTHON, f"python={version}", "libstdcxx"
+        )
         # This version needs no CUDA on aarch64. But pip would choose its dependencies for x86-64.
         live.call(*pip, "--no-deps", "torch==2.10.0")
         live.call(*pip, wheel, "filelock", "typing-extensions", "sympy", "networkx", "jinja2", "fsspec")
@@ -123,11 +141,18 @@ def main():
         is_right = arm["system"] == ["aarch64", "glibc 2.28"]
         is_right &= min(x86["samples"], arm["samples"]) > 0 and x86["samples"] + arm["samples"] == alone["samples"]
         # After an exact step each host runs its own optimizer. After local steps both hosts get the same merged model.
-        is_right &= max(distance(x86, alone), distance(arm, alone)) < 1e-5 if name == "exact" else distance(x86, arm) == 0
+        is_right &= (
+            max(distance(x86, alone), distance(arm, alone)) < 1e-5 if name == "exact" else distance(x86, arm) == 0
+        )
         distances = [f"{distance(arm, other):.0e}" for other in (x86, alone)]
         rows.append([name, x86["samples"], arm["samples"], *distances, arm["loss"], "right" if is_right else "WRONG"])
     print(f"Alone, the script trains {alone['samples']} samples to a loss of {alone['loss']:.2f}.")
-    print(live.table(["run", "samples on x86-64", "on aarch64", "weights differ between hosts", "from alone", "loss", "result"], rows))
+    print(
+        live.table(
+            ["run", "samples on x86-64", "on aarch64", "weights differ between hosts", "from alone", "loss", "result"],
+            rows,
+        )
+    )
     return any(row[-1] != "right" for row in rows)
 
 

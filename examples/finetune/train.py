@@ -20,10 +20,18 @@ tokens = tokenizer(" ".join(args.text.read_text().split()), verbose=False).input
 samples = [{"input_ids": row, "labels": row} for row in torch.tensor(tokens).unfold(0, 32, 32)]
 
 model = transformers.AutoModelForCausalLM.from_pretrained(args.model)
-model = peft.get_peft_model(model, peft.LoraConfig(r=8, target_modules="all-linear", fan_in_fan_out=True, task_type="CAUSAL_LM"))
+model = peft.get_peft_model(
+    model, peft.LoraConfig(r=8, target_modules="all-linear", fan_in_fan_out=True, task_type="CAUSAL_LM")
+)
 settings = transformers.TrainingArguments(
-    "tuned", num_train_epochs=args.epochs, per_device_train_batch_size=16, learning_rate=4e-3,
-    logging_steps=5, save_strategy="no", dataloader_pin_memory=False)
+    "tuned",
+    num_train_epochs=args.epochs,
+    per_device_train_batch_size=16,
+    learning_rate=4e-3,
+    logging_steps=5,
+    save_strategy="no",
+    dataloader_pin_memory=False,
+)
 trainer = transformers.Trainer(model, settings, train_dataset=samples, processing_class=tokenizer)
 trainer.train()
 trainer.save_model("tuned")

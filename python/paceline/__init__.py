@@ -58,7 +58,8 @@ from paceline.errors import (
 
 __version__ = "0.1.0"
 
-# `lightning`, `ray` and `TrainerCallback` are public too. They are left out, so that `import *` and `help()` need none of their frameworks.
+# `lightning`, `ray` and `TrainerCallback` are public too. They are left out, so that `import *` and `help()` need none
+# of their frameworks.
 __all__ = [
     "Cancelled",
     "ContractError",
@@ -118,7 +119,11 @@ def __getattr__(name: str) -> Any:
         return importlib.import_module(f"paceline.{name}")
     if name in __all__ or name == "TrainerCallback":
         environment.claim_worker()
-        module = {"Session": "_step.session", "TrainerCallback": "_adapters.trainer", "notebook_launcher": "notebook"}.get(name, "script")
+        module = {
+            "Session": "_step.session",
+            "TrainerCallback": "_adapters.trainer",
+            "notebook_launcher": "notebook",
+        }.get(name, "script")
         return globals().setdefault(name, getattr(importlib.import_module(f"paceline.{module}"), name))
     fix = ". Give your DataLoader to paceline.prepare(), which divides its batches" if name == "Sampler" else ""
     raise AttributeError(f"module 'paceline' has no attribute {name!r}{fix}")

@@ -1,6 +1,7 @@
 """Attaches a worker to the frameworks that its script imports. The script's own call of `paceline.prepare` takes over.
 
-`_startup/sitecustomize.py` calls these functions, perhaps in the middle of this package's import. So they import its modules late.
+`_startup/sitecustomize.py` calls these functions, perhaps in the middle of this package's import. So they import its
+modules late.
 """
 
 from __future__ import annotations
@@ -27,17 +28,24 @@ def to_torch(_: ModuleType) -> None:
     def is_attached() -> bool:
         from paceline._step.session import current
 
-        return bool(current().components.models) or ("paceline.lightning" in sys.modules and paceline.lightning.is_tuning())
+        return bool(current().components.models) or (
+            "paceline.lightning" in sys.modules and paceline.lightning.is_tuning()
+        )
 
     assert environment.settings
     UnattachedWatch(environment.settings, is_attached).install()
 
 
 def to_safetensors(module: ModuleType) -> None:
-    """Gives the files of a script's own loop the rules of `torch.save`. A `Trainer` and Lightning know when to save."""
+    """Gives the files of a script's own loop the rules of `torch.save`.
+
+    A `Trainer` and Lightning know when to save.
+    """
     process = os.getpid()
 
-    def save_file(original: Callable[..., None], tensors: object, filename: object, *args: object, **kwargs: object) -> None:
+    def save_file(
+        original: Callable[..., None], tensors: object, filename: object, *args: object, **kwargs: object
+    ) -> None:
         from paceline._step.session import current, shared_files
 
         if os.getpid() == process and current().has_joined and current().setup.has_own_loop:
@@ -61,7 +69,9 @@ def to_deepspeed(module: ModuleType) -> None:
 def to_training_arguments(module: ModuleType) -> None:
     def check(usual: Callable[..., None], args: Any) -> None:
         if args.deepspeed or args.fsdp:
-            refuse_sharding("DeepSpeed" if args.deepspeed else "FSDP", "leave that option out of the TrainingArguments")
+            refuse_sharding(
+                "DeepSpeed" if args.deepspeed else "FSDP", "leave that option out of the TrainingArguments"
+            )
         usual(args)
 
     _patches.SHARDING.wrap(module.TrainingArguments, "__post_init__", check)
@@ -118,9 +128,12 @@ def to_fabric(module: ModuleType) -> None:
         known: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         trainings = Trainings(known.values, prepare)
         for name in ("setup_module", "setup_optimizer", "process_dataloader"):
-            _patches.FABRIC.override(fabric.strategy, name, functools.partialmethod(collect, getattr(fabric.strategy, name)))
+            _patches.FABRIC.override(
+                fabric.strategy, name, functools.partialmethod(collect, getattr(fabric.strategy, name))
+            )
         accelerator.follow_main_worker_in_fabric(fabric)
-        _patches.FABRIC.replace(module.utilities.rank_zero_only, "rank", int(not paceline.is_main()))  # The loggers ask this.
+        # The loggers ask this.
+        _patches.FABRIC.replace(module.utilities.rank_zero_only, "rank", int(not paceline.is_main()))
 
     _patches.FABRIC.wrap(module.Fabric, "__init__", init)
 
@@ -139,7 +152,9 @@ def to_accelerate(module: ModuleType) -> None:
         result = usual(owner, *args, **kwargs)
         if not hasattr(owner, "belongs_to_trainer"):
             trainings = Trainings(lambda: [*_compat.models_and_loaders_of(owner), owner.scaler], prepare)
-            vars(owner).setdefault("paceline_trainings", trainings).add(result if isinstance(result, tuple) else (result,))
+            vars(owner).setdefault("paceline_trainings", trainings).add(
+                result if isinstance(result, tuple) else (result,)
+            )
         return result
 
     _forbid("FSDP", module.FullyShardedDataParallelPlugin, "__post_init__")
@@ -167,14 +182,23 @@ def _can_replace_strategy(options: dict[str, Any]) -> bool:
 
 
 def _use_one_device(options: dict[str, Any]) -> str:
-    """Changes the options of Lightning's `Trainer` or `Fabric`. Returns the difference that this makes to the training, if any."""
+    """Changes the options of Lightning's `Trainer` or `Fabric`.
+
+    Returns the difference that this makes to the training, if any.
+    """
     devices, nodes = options.get("devices", "auto"), options.get("num_nodes", 1)
     options.update(devices=1, num_nodes=1)
     numbers = re.findall(r"-?\d+", str(devices))  # Lightning takes a count as 2 or "2", and a choice as [2] or "2,".
     is_choice = not isinstance(devices, (int, str)) or "," in str(devices)
     if is_choice and numbers != ["0"] and paceline.is_main():
-        text = "paceline: the run ignores devices=%s, and gives each worker a GPU. To choose GPUs, start it with CUDA_VISIBLE_DEVICES=%s"
+        text = (
+            "paceline: the run ignores devices=%s, and gives each worker a GPU. "
+            "To choose GPUs, start it with CUDA_VISIBLE_DEVICES=%s"
+        )
         logger.warning(text, devices, ",".join(numbers))
     count = nodes * (len(numbers) if is_choice else max([1, *map(int, numbers)]))
-    text = f"the script asks for {count} devices, but the workers share the batch of one. Ask for one, with {count} times the batch size"
+    text = (
+        f"the script asks for {count} devices, but the workers share the batch of one. "
+        f"Ask for one, with {count} times the batch size"
+    )
     return text if count > 1 else ""

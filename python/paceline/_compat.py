@@ -31,7 +31,10 @@ BatchNorm = torch.nn.modules.batchnorm._BatchNorm
 
 
 def _by_type(*lists: Sequence[torch.Tensor]) -> list[list[list[torch.Tensor]]]:
-    """Groups parallel lists by dtype and device. The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it."""
+    """Groups parallel lists by dtype and device.
+
+    The `_foreach_` kernels of some CUDA builds use a list's first dtype for all of it.
+    """
     if all(len({(tensor.dtype, tensor.is_cpu or tensor.device) for tensor in tensors}) == 1 for tensors in lists):
         return [list(map(list, lists))]
     groups: dict[object, list[tuple[torch.Tensor, ...]]] = {}
@@ -70,7 +73,10 @@ def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
 
 
 def has_scaled(scaler: torch.amp.GradScaler) -> bool:
-    """Says whether the script has used this scaler. A script may make one on all machines, and use it only for float16."""
+    """Says whether the script has used this scaler.
+
+    A script may make one on all machines, and use it only for float16.
+    """
     return scaler.is_enabled() and scaler._get_scale_async() is not None
 
 
@@ -109,22 +115,31 @@ def after_backward(callback: Callable[[], None]) -> None:
 
 @contextlib.contextmanager
 def before_accumulation(parameter: torch.Tensor, hook: Callable[[torch.Tensor], torch.Tensor]) -> Iterator[None]:
-    """Passes each gradient through `hook` on its way into `.grad`. A tensor's own hook would also change the results of `autograd.grad`."""
+    """Passes each gradient through `hook` on its way into `.grad`.
+
+    A tensor's own hook would also change the results of `autograd.grad`.
+    """
     hooked: Any = None
 
     def hook_node(_: object) -> None:
         nonlocal hooked
-        if (node := torch._C._current_autograd_node()) is not hooked:  # A parameter gets another node when it moves to a device.
+        # A parameter gets another node when it moves to a device.
+        if (node := torch._C._current_autograd_node()) is not hooked:
             last.close()
             hooked = node
-            last.enter_context(hooked.register_prehook(lambda gradients: None if gradients[0] is None else (hook(gradients[0]),)))
+            last.enter_context(
+                hooked.register_prehook(lambda gradients: None if gradients[0] is None else (hook(gradients[0]),))
+            )
 
     with contextlib.ExitStack() as last, parameter.register_hook(hook_node):
         yield
 
 
 class OperatorMode(TorchDispatchMode):
-    """A dispatch mode that gets the arguments of each operator that `selects` accepts, by name. All other operators pass through."""
+    """A dispatch mode that gets the arguments of each operator that `selects` accepts, by name.
+
+    All other operators pass through.
+    """
 
     supports_higher_order_operators = True
 
@@ -134,8 +149,8 @@ class OperatorMode(TorchDispatchMode):
         mode: Any = type(self)
         for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
             _pass_through(operator, mode)
-        # PyTorch wraps the class's `__torch_dispatch__` to hide it from its compiler. The first call would import that compiler, which
-        # takes seconds in a loader's new process.
+        # PyTorch wraps the class's `__torch_dispatch__` to hide it from its compiler. The first call would import that
+        # compiler, which takes seconds in a loader's new process.
         if "torch._dynamo" not in sys.modules:
             vars(self)["__torch_dispatch__"] = self._dispatch
 
@@ -145,7 +160,10 @@ class OperatorMode(TorchDispatchMode):
         return True
 
     def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
-        """Returns the operator's result. `run` computes it, and takes new values for those arguments that the caller has given."""
+        """Returns the operator's result.
+
+        `run` computes it, and takes new values for those arguments that the caller has given.
+        """
         raise NotImplementedError
 
     def _dispatch(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
@@ -155,9 +173,13 @@ class OperatorMode(TorchDispatchMode):
         defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
 
         def run(**new: Any) -> Any:
-            return operator(*map(new.get, defaults, args), **{name: new.get(name, value) for name, value in kwargs.items()})
+            return operator(
+                *map(new.get, defaults, args), **{name: new.get(name, value) for name, value in kwargs.items()}
+            )
 
-        return self.call(operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run)
+        return self.call(
+            operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run
+        )
 
     __torch_dispatch__ = _dispatch
 
@@ -179,7 +201,17 @@ def may_draw(operator: Any) -> bool:
 @functools.cache
 def is_product(operator: Any) -> bool:
     """Says whether the operator multiplies matrices, and returns a new tensor."""
-    names = ("mm", "addmm", "bmm", "baddbmm", "convolution", "_convolution", "_cudnn_rnn", "miopen_rnn", "mkldnn_rnn_layer")
+    names = (
+        "mm",
+        "addmm",
+        "bmm",
+        "baddbmm",
+        "convolution",
+        "_convolution",
+        "_cudnn_rnn",
+        "miopen_rnn",
+        "mkldnn_rnn_layer",
+    )
     return str(operator) in [f"aten.{name}.default" for name in names]
 
 
@@ -210,20 +242,32 @@ def result_types(node: Any) -> list[torch.dtype]:
 
 
 def is_in_compiled_function() -> bool:
-    """Says whether the caller would be compiled outside `without_compiling`. PyTorch then shows that only on the stack."""
-    return any(frame.f_globals.get("__name__") == "torch._dynamo.eval_frame" for frame, _ in traceback.walk_stack(sys._getframe()))
+    """Says whether the caller would be compiled outside `without_compiling`.
+
+    PyTorch then shows that only on the stack.
+    """
+    return any(
+        frame.f_globals.get("__name__") == "torch._dynamo.eval_frame"
+        for frame, _ in traceback.walk_stack(sys._getframe())
+    )
 
 
 def watch_cross_entropy(callback: Callable[..., None]) -> None:
-    """Calls back with the result, input, target, weight and ignored index of each mean that `cross_entropy` or `nll_loss` takes.
+    """Calls back with the result, input, target, weight and ignored index of each mean that `cross_entropy` or
+    `nll_loss` takes.
 
-    It wraps the functions below these, so it does not matter how a script has imported them. Compiled code and `torch.func` stay unseen.
+    It wraps the functions below these, so it does not matter how a script has imported them. Compiled code and
+    `torch.func` stay unseen.
     """
 
     def wrap(usual: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
         def call(*args: Any, **kwargs: Any) -> torch.Tensor:
             loss = usual(*args, **kwargs)
-            if torch.compiler.is_compiling() or type(loss) is not torch.Tensor or torch._C._are_functorch_transforms_active():
+            if (
+                torch.compiler.is_compiling()
+                or type(loss) is not torch.Tensor
+                or torch._C._are_functorch_transforms_active()
+            ):
                 return loss
             if torch.is_grad_enabled() and len(args) >= 5 and args[3] == torch.nn._reduction.get_enum("mean"):
                 callback(loss, *args[:3], args[4])
@@ -267,7 +311,8 @@ def refresh_last_rates(scheduler: Any) -> None:
 def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> None:
     """Makes `optimizer.step(...)` call `wrapper(step, ...)`. A hook could not leave the step out.
 
-    A pickled optimizer has no such attribute. Schedulers need a bound method, with the marks that they have put on the old one.
+    A pickled optimizer has no such attribute. Schedulers need a bound method, with the marks that they have put on the
+    old one.
     """
     inner = optimizer.step
 
@@ -280,9 +325,14 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> 
 
 
 def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
-    """The loader seems endless to the loop of Transformers before 5.3. Callbacks and all other callers get the true length."""
+    """The loader seems endless to the loop of Transformers before 5.3.
+
+    Callbacks and all other callers get the true length.
+    """
     length, loop = type(loader).__len__, "_inner_training_loop"
-    _patches.LOADER.override(loader, "__len__", lambda own: sys.maxsize if sys._getframe(1).f_code.co_name == loop else length(own))
+    _patches.LOADER.override(
+        loader, "__len__", lambda own: sys.maxsize if sys._getframe(1).f_code.co_name == loop else length(own)
+    )
 
 
 def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: object) -> DataLoader[T]:
@@ -306,7 +356,10 @@ def draw_seeds_on_cpu(loader: DataLoader[Any]) -> None:
 
 
 def preload_in_fork_server(module: str) -> None:
-    """Adds to the modules that Python's fork server imports when it starts. The public function would replace the script's own list."""
+    """Adds to the modules that Python's fork server imports when it starts.
+
+    The public function would replace the script's own list.
+    """
     modules: list[str] = vars(multiprocessing.forkserver)["_forkserver"]._preload_modules
     if module not in modules:
         multiprocessing.set_forkserver_preload([*modules, module])
@@ -324,8 +377,13 @@ class _DeferredProcesses:
         loader._iterator._reset(loader)
 
 
-def defer_processes(loader: DataLoader[Any], starting: Callable[[DataLoader[Any]], contextlib.AbstractContextManager[None]]) -> None:
-    """Makes a persistent loader behave as after its first loop. If it is ever read, its processes start inside `starting`."""
+def defer_processes(
+    loader: DataLoader[Any], starting: Callable[[DataLoader[Any]], contextlib.AbstractContextManager[None]]
+) -> None:
+    """Makes a persistent loader behave as after its first loop.
+
+    If it is ever read, its processes start inside `starting`.
+    """
     if type(copy.copy(loader)).__iter__ is DataLoader.__iter__:  # A subclass may need more of its iterator.
         vars(loader)["_iterator"] = _DeferredProcesses(starting)
 
@@ -346,7 +404,9 @@ def without_compiling() -> contextlib.AbstractContextManager[object]:
 
 
 def kept_iterators(loader: DataLoader[Any]) -> list[str]:
-    """Returns the attributes in which a subclass keeps an iterator for all epochs, as the loaders of Ultralytics and timm do."""
+    """Returns the attributes in which a subclass keeps an iterator for all epochs, as the loaders of Ultralytics and
+    timm do.
+    """
     kind = torch.utils.data.dataloader._BaseDataLoaderIter
     return [name for name, attribute in vars(loader).items() if isinstance(attribute, kind) and name != "_iterator"]
 
@@ -377,7 +437,10 @@ def gloo_group(store: Any, rank: int, size: int, address: str | None, timeout: d
 
 
 def non_blocking_nccl_options(timeout: datetime.timedelta) -> object:
-    """Returns the options of a group whose calls of NCCL raise an error after the timeout. A blocking call would wait for ever."""
+    """Returns the options of a group whose calls of NCCL raise an error after the timeout.
+
+    A blocking call would wait for ever.
+    """
     options = torch.distributed.ProcessGroupNCCL.Options()
     options.config.blocking = 0
     options._timeout = timeout
@@ -395,14 +458,24 @@ def leak(value: object) -> None:
 
 
 class LightningLoop:
-    """Steers the training loops of a Lightning `Trainer`, which have no public interface. tests/full/test_lightning.py covers it."""
+    """Steers the training loops of a Lightning `Trainer`, which have no public interface. tests/full/test_lightning.py
+    covers it.
+    """
 
-    def __init__(self, trainer: Any, begin_epoch: Callable[[], None], run_epoch: Callable[[Iterator[Any]], None]) -> None:
-        """Lightning calls `begin_epoch` instead of the hooks of an epoch's start, and `run_epoch` with its batches instead of its loop."""
+    def __init__(
+        self, trainer: Any, begin_epoch: Callable[[], None], run_epoch: Callable[[Iterator[Any]], None]
+    ) -> None:
+        """Lightning calls `begin_epoch` instead of the hooks of an epoch's start, and `run_epoch` with its batches
+        instead of its loop.
+        """
         fit = self._fit = trainer.fit_loop
         loop = self._loop = fit.epoch_loop
         self._accumulates = self._is_complete = self._zeroes = self._validates = False
-        for owner, name in ((fit, "on_advance_start"), (loop, "_should_check_val_fx"), (loop.automatic_optimization, "_make_zero_grad_fn")):
+        for owner, name in (
+            (fit, "on_advance_start"),
+            (loop, "_should_check_val_fx"),
+            (loop.automatic_optimization, "_make_zero_grad_fn"),
+        ):
             vars(owner).pop(name, None)  # An earlier fit() has replaced these.
         self._is_validation_due = loop._should_check_val_fx
         self._start_epoch, make_zero_grad = fit.on_advance_start, loop.automatic_optimization._make_zero_grad_fn
@@ -448,7 +521,11 @@ class LightningLoop:
     @property
     def saving_periods(self) -> list[int]:
         """Steps between two files of each `ModelCheckpoint` that counts steps."""
-        return [steps for callback in self._fit.trainer.checkpoint_callbacks if (steps := getattr(callback, "_every_n_train_steps", 0))]
+        return [
+            steps
+            for callback in self._fit.trainer.checkpoint_callbacks
+            if (steps := getattr(callback, "_every_n_train_steps", 0))
+        ]
 
     @property
     def wants_to_stop(self) -> bool:
@@ -487,7 +564,10 @@ class LightningLoop:
         self._accumulates = True
 
     def train(self, batch: Any, zeroes: bool, accumulates: bool) -> bool:
-        """Runs the hooks and the training step of one batch. Returns False if the script wants to skip the rest of the epoch."""
+        """Runs the hooks and the training step of one batch.
+
+        Returns False if the script wants to skip the rest of the epoch.
+        """
         self._zeroes, self._accumulates = zeroes, accumulates
         try:
             self._loop.advance(_OneBatch(batch, self._loop.batch_progress.is_last_batch))
@@ -498,7 +578,10 @@ class LightningLoop:
         return True
 
     def log_and_save(self, batch_index: int) -> None:
-        """Lets the loggers and the checkpoints act after a batch of another worker. They get the values of this worker's last batch."""
+        """Lets the loggers and the checkpoints act after a batch of another worker.
+
+        They get the values of this worker's last batch.
+        """
         trainer = self._fit.trainer
         for callback in trainer.checkpoint_callbacks:
             callback.on_train_batch_end(trainer, trainer.lightning_module, None, None, batch_index)
@@ -514,7 +597,10 @@ class LightningLoop:
         self._loop.on_advance_end(None)
 
     def decide_again(self, ends_epoch: bool) -> None:
-        """Validates after the batch of `set_batches`, and calls the callbacks that stop and save. No scheduler steps."""
+        """Validates after the batch of `set_batches`, and calls the callbacks that stop and save.
+
+        No scheduler steps.
+        """
         trainer = self._fit.trainer
         for callback in trainer.checkpoint_callbacks:
             callback._last_global_step_saved = 0  # This worker was not the main one then, and has written nothing.
@@ -554,7 +640,10 @@ class _OneBatch:
 
 
 class LightningAverage:
-    """The average of a `WeightAveraging` or a `StochasticWeightAveraging`. Their own `load_state_dict` works only before a training."""
+    """The average of a `WeightAveraging` or a `StochasticWeightAveraging`.
+
+    Their own `load_state_dict` works only before a training.
+    """
 
     def __init__(self, callback: Any) -> None:
         self._callback = callback
@@ -623,8 +712,14 @@ def offloaded_weight(model: torch.nn.Module, name: str) -> torch.Tensor | None:
 
 
 def evaluate_and_save(trainer: Any) -> None:
-    """Does what a `Trainer`'s control asks for. A scheduler that follows the metric has had it already, and does not step."""
-    scheduler, trainer.lr_scheduler = trainer.lr_scheduler, types.SimpleNamespace(state_dict=trainer.lr_scheduler.state_dict)
+    """Does what a `Trainer`'s control asks for.
+
+    A scheduler that follows the metric has had it already, and does not step.
+    """
+    scheduler, trainer.lr_scheduler = (
+        trainer.lr_scheduler,
+        types.SimpleNamespace(state_dict=trainer.lr_scheduler.state_dict),
+    )
     trainer.control.should_log = False
     trainer._maybe_log_save_evaluate(None, None, trainer.model, trainer._trial, trainer.state.epoch, None, None)
     trainer.lr_scheduler = scheduler
@@ -689,11 +784,18 @@ def _is_trl(trainer: Any) -> bool:
 
 
 def forward_hooks(model: torch.nn.Module) -> list[Any]:
-    return [hook for layer in model.modules() for hook in (*layer._forward_pre_hooks.values(), *layer._forward_hooks.values())]
+    return [
+        hook
+        for layer in model.modules()
+        for hook in (*layer._forward_pre_hooks.values(), *layer._forward_hooks.values())
+    ]
 
 
 def selected_rows(dataset: Any) -> Any:
-    """Returns an index into the table of a Hugging Face `Dataset`. A shuffle, a filter or a split leaves that table as it is."""
+    """Returns an index into the table of a Hugging Face `Dataset`.
+
+    A shuffle, a filter or a split leaves that table as it is.
+    """
     return slice(None) if dataset._indices is None else dataset._indices.column(0).to_numpy()
 
 
@@ -705,7 +807,10 @@ def avoid_data_parallel(trainer: Any) -> None:
 
 
 def refresh_scaled_steps(wrappers: Iterable[Any]) -> None:
-    """With float16, Accelerate calls the `step` that an optimizer had when it was prepared. Loading its state makes it look again."""
+    """With float16, Accelerate calls the `step` that an optimizer had when it was prepared.
+
+    Loading its state makes it look again.
+    """
     for wrapper in wrappers:
         if hasattr(wrapper, "accelerator_state"):
             wrapper.__setstate__({})

@@ -29,7 +29,8 @@ import paceline
 STEPS = 20
 _GPUS = {"cuda": "nccl", "xpu": "xccl"}  # Device types, and their backends for DDP.
 _BATCH, _WORDS, _WIDTH = 16, 64, 256
-_LONG_STEPS, _LARGE_BATCH = 300, 128  # Job of the default case on GPUs. A shorter job would not repay the start of a second card.
+# Job of the default case on GPUs. A shorter job would not repay the start of a second card.
+_LONG_STEPS, _LARGE_BATCH = 300, 128
 _FAULT_STEP, _STALL_SECONDS = 7, 3
 _SAMPLE_SECONDS = 0.03  # Sleep in the cases with a fault, so that the second worker returns before the end.
 _RESTART_SECONDS = 5  # Longest wait in each step for a worker that has run out of memory.
@@ -65,11 +66,17 @@ def cards() -> list[str]:
     if kind not in _GPUS:
         return [kind]
     module = getattr(torch, kind)
-    return [f"{card.name}, {card.total_memory / 2**30:.1f} GiB" for card in map(module.get_device_properties, range(module.device_count()))]
+    return [
+        f"{card.name}, {card.total_memory / 2**30:.1f} GiB"
+        for card in map(module.get_device_properties, range(module.device_count()))
+    ]
 
 
 def train(name: str, way: str, card: str = "0") -> None:
-    """The script of one worker. Under DDP, `card` is also the rank. Under Paceline, each worker sees its own card as card 0."""
+    """The script of one worker.
+
+    Under DDP, `card` is also the rank. Under Paceline, each worker sees its own card as card 0.
+    """
     place = _use_card(int(card))
     if way == "DDP":
         _join_ddp(int(card))
@@ -77,8 +84,10 @@ def train(name: str, way: str, card: str = "0") -> None:
     model, loader = _convolutional_job() if name == CONVOLUTIONS.name else _transformer_job(name)
     model.to(place, torch.bfloat16 if name == BFLOAT16.name else torch.float32)
     first = _weights_of(model)
-    rate = 0.001 if name == CONVOLUTIONS.name else 0.05  # With ReLUs, a high rate lets rounding grow from step to step.
-    optimizer: torch.optim.Optimizer = torch.optim.SGD(model.parameters(), lr=rate, momentum=0.9)  # Adam would hide a wrong scale.
+    # With ReLUs, a high rate lets rounding grow from step to step.
+    rate = 0.001 if name == CONVOLUTIONS.name else 0.05
+    # Adam would hide a wrong scale.
+    optimizer: torch.optim.Optimizer = torch.optim.SGD(model.parameters(), lr=rate, momentum=0.9)
     if name == FUSED.name:
         optimizer = torch.optim.AdamW(model.parameters(), eps=1e-5, fused=True)
     scaler = torch.amp.GradScaler(place.type, init_scale=256, growth_interval=7, enabled=name == FLOAT16.name)
@@ -172,7 +181,9 @@ class _SmallCard:
             time.sleep(0.1)
 
     def _too_many_bytes(self) -> int:
-        """A request just above the card's size also shows whether the driver spills into the host's memory, as under WSL2."""
+        """A request just above the card's size also shows whether the driver spills into the host's memory, as under
+        WSL2.
+        """
         if self._place.type == "cuda" and not (card := torch.cuda.get_device_properties(self._place)).is_integrated:
             return int(card.total_memory) + 2**20
         return 2**60
@@ -198,7 +209,10 @@ def _weights_of(model: nn.Module) -> torch.Tensor:
 
 @dataclasses.dataclass
 class Row:
-    """One training. Its `error` is the distance from one worker's weights, over the distance that those weights have moved."""
+    """One training.
+
+    Its `error` is the distance from one worker's weights, over the distance that those weights have moved.
+    """
 
     case: str
     way: str
@@ -210,14 +224,19 @@ class Row:
 
 
 def compare(case: Case, program: str, with_ddp: bool) -> list[Row]:
-    """`program` is the path of `paceline`. A case that PyTorch itself cannot run here is no fault, unless it is plain float32."""
+    """`program` is the path of `paceline`.
+
+    A case that PyTorch itself cannot run here is no fault, unless it is plain float32.
+    """
     rows, reference = [], None
     for way, commands in _ways(case, program, with_ddp).items():
         try:
             result = _run(commands)
         except ChildProcessError as failure:
             is_excused = way == "DDP" or (reference is None and case not in (OVER_TLS, DEFAULTS))
-            rows.append(Row(case.name, way, good=is_excused, note=f"{'cannot run here' if is_excused else 'fails'}: {failure}"))
+            rows.append(
+                Row(case.name, way, good=is_excused, note=f"{'cannot run here' if is_excused else 'fails'}: {failure}")
+            )
             if reference is None:
                 break
             continue
@@ -261,7 +280,9 @@ def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool,
         "nobody has taken over": case == STALL and not summary["stalls"],
     }
     backend = "".join(re.findall(r" over \w+", summary["reason"] or "")[:1])
-    route = f"{summary['collective_exchanges']} all-reduces{backend}" if summary["collective_exchanges"] else "own links"
+    route = (
+        f"{summary['collective_exchanges']} all-reduces{backend}" if summary["collective_exchanges"] else "own links"
+    )
     steps, audits = "+".join(map(str, summary["steps"])), summary["audits"]["passed"]
     facts = [f"{route}, steps {steps}, stalls {len(summary['stalls'])}, audits {audits}, verdict {summary['verdict']}"]
     if summary["reason"] and (may_choose or any(problems.values())):
@@ -273,12 +294,17 @@ def _run(commands: list[list[str]]) -> dict[str, Any]:
     """Returns the first worker's result. It raises ChildProcessError with the end of the output."""
     environment = os.environ | {"PACELINE_PYTHON": sys.executable, "OMP_NUM_THREADS": "1"}
     with contextlib.ExitStack() as stack:
-        folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-doctor-", ignore_cleanup_errors=True)))
-        environment["TORCHINDUCTOR_CACHE_DIR"] = str(folder / "cache")  # No way may gain from the compilation of another.
+        folder = pathlib.Path(
+            stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-doctor-", ignore_cleanup_errors=True))
+        )
+        # No way may gain from the compilation of another.
+        environment["TORCHINDUCTOR_CACHE_DIR"] = str(folder / "cache")
         (folder / "train.py").write_text(_SCRIPT)
         log, children = stack.enter_context((folder / "log").open("w")), []
         for command in commands:
-            children.append(stack.enter_context(subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log)))
+            children.append(
+                stack.enter_context(subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log))
+            )
             stack.callback(children[-1].kill)
         deadline = time.monotonic() + _DEADLINE
         while children[0].poll() is None and not children[-1].poll() and time.monotonic() < deadline:
@@ -295,21 +321,31 @@ def _run(commands: list[list[str]]) -> dict[str, Any]:
 
 def gain(rows: Sequence[Row]) -> list[str]:
     """Returns sentences that say what the cards can gain together, from the trainings with default settings."""
-    timed = {row.way: (row.step_seconds, row.seconds) for row in rows if row.case == DEFAULTS.name and row.step_seconds and row.seconds}
+    timed = {
+        row.way: (row.step_seconds, row.seconds)
+        for row in rows
+        if row.case == DEFAULTS.name and row.step_seconds and row.seconds
+    }
     alone = {way: times for way, times in timed.items() if way.startswith("card")}
     if not alone:
         return []
-    lines = ["Alone, a step takes " + ", ".join(f"{1000 * step:.1f} ms on {way}" for way, (step, _) in alone.items()) + "."]
+    lines = [
+        "Alone, a step takes " + ", ".join(f"{1000 * step:.1f} ms on {way}" for way, (step, _) in alone.items()) + "."
+    ]
     if len(alone) == 1:
         return [*lines, "Sharing needs a second card or another machine to gain time."]
     fastest = min(alone, key=alone.__getitem__)
     best_step, best_seconds = alone[fastest]
     speeds = [best_step / step for step, _ in alone.values()]
     by_speed, equal = sum(speeds), len(speeds) * min(speeds)
-    lines.append(f"Shares by speed can reach {by_speed:.2f} times the speed of {fastest}, and equal shares {equal:.2f}.")
+    lines.append(
+        f"Shares by speed can reach {by_speed:.2f} times the speed of {fastest}, and equal shares {equal:.2f}."
+    )
     if "Paceline" in timed:
         _, seconds = timed["Paceline"]
-        lines.append(f"Paceline has reached {best_seconds / seconds:.2f} on this small job, with its start and its audits.")
+        lines.append(
+            f"Paceline has reached {best_seconds / seconds:.2f} on this small job, with its start and its audits."
+        )
     return lines
 
 
@@ -317,7 +353,11 @@ def table(rows: Sequence[Row]) -> list[str]:
     """Returns lines of Markdown that also line up in a terminal."""
     lines = [["case", "way", "error", "all, s", "step, ms", "notes"], ["---"] * 6]
     for row in rows:
-        numbers = [f"{row.error:.0e}", f"{row.seconds:.1f}", f"{1000 * row.step_seconds:.1f}"] if row.step_seconds else [""] * 3
+        numbers = (
+            [f"{row.error:.0e}", f"{row.seconds:.1f}", f"{1000 * row.step_seconds:.1f}"]
+            if row.step_seconds
+            else [""] * 3
+        )
         lines.append([row.case, row.way, *numbers, row.note if row.good else f"WRONG: {row.note}"])
     widths = [max(map(len, column)) for column in zip(*lines)]
     return [f"| {' | '.join(map(str.ljust, line, [*widths[:-1], 0]))}".rstrip() for line in lines]

@@ -41,8 +41,8 @@ def codes() -> list[CodeEntry]:
 class Code:
     """A linear gradient code for n workers and k partitions of a batch.
 
-    The code cuts each partition's gradient into m components of equal length, and pads the last one with zeros. A worker sends a
-    weighted sum of the components of its partitions.
+    The code cuts each partition's gradient into m components of equal length, and pads the last one with zeros. A
+    worker sends a weighted sum of the components of its partitions.
 
     Parameters
     ----------
@@ -82,7 +82,9 @@ class Code:
     """
 
     def __init__(self, spec: str, workers: int, seed: int = 1) -> None:
-        self._code = _paceline.make_code(_text("spec", spec), _count("workers", workers, 1, 1024), _count("seed", seed, 0, 2**64 - 1))
+        self._code = _paceline.make_code(
+            _text("spec", spec), _count("workers", workers, 1, 1024), _count("seed", seed, 0, 2**64 - 1)
+        )
         self.spec: str = self._code.spec
         self.is_exact = not self._code.is_approximate
         self.workers, self.partitions, self.stragglers, self.load, self.components = self._code.shape
@@ -102,7 +104,9 @@ class Code:
         worker = _count("worker", worker, 0, self.workers - 1)
         gradients = _real("gradients", gradients)
         if gradients.ndim != 2 or len(gradients) != self.partitions:
-            raise InvalidArgument(f"gradients has the shape {gradients.shape}", f"({self.partitions}, size): a row a partition")
+            raise InvalidArgument(
+                f"gradients has the shape {gradients.shape}", f"({self.partitions}, size): a row a partition"
+            )
         held = self.assignment[worker]
         mine = gradients[held]
         length = -(-mine.shape[1] // self.components)
@@ -124,7 +128,8 @@ class Code:
     def decode(self, payloads: Mapping[int, Any] | Sequence[Any], size: int) -> NDArray[Any]:
         """Returns the sum of all partitions' gradients, with the shape `[size]`.
 
-        `payloads` maps each surviving worker to its result of `encode`. A list or an array must have the payloads of all workers.
+        `payloads` maps each surviving worker to its result of `encode`. A list or an array must have the payloads of
+        all workers.
         """
         payloads = _by_worker(payloads, self.workers)
         survivors = sorted(payloads)
@@ -140,7 +145,9 @@ class Code:
         return numpy.asarray((self.decoding(survivors) @ sent).reshape(-1)[:size], sent.dtype)
 
     def sketch(self, shape: tuple[int, int], rank: int, seed: int = 1) -> Sketch:
-        """Returns this code for one layer with weights `[rows, columns]`, whose summed gradient has at most this `rank`."""
+        """Returns this code for one layer with weights `[rows, columns]`, whose summed gradient has at most this
+        `rank`.
+        """
         return Sketch(self, shape, rank, seed)
 
     def __repr__(self) -> str:
@@ -209,6 +216,9 @@ class Sketch:
         sent = [_real("payloads", payloads[worker]).astype(numpy.float32) for worker in survivors]
         for worker, payload in zip(survivors, sent):
             if payload.ndim != 1:
-                raise InvalidArgument(f"payloads have the shape {payload.shape} for worker {worker}", "a flat array, as encode() makes it")
+                raise InvalidArgument(
+                    f"payloads have the shape {payload.shape} for worker {worker}",
+                    "a flat array, as encode() makes it",
+                )
         total = numpy.frombuffer(self._sketch.decode(survivors, sent), numpy.float32)
         return total.reshape(self.shape).copy()

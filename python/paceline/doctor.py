@@ -1,4 +1,7 @@
-"""`paceline doctor` runs this module. It checks the copies to and from this machine's device, and trains with and without Paceline."""
+"""`paceline doctor` runs this module.
+
+It checks the copies to and from this machine's device, and trains with and without Paceline.
+"""
 
 from __future__ import annotations
 
@@ -31,17 +34,31 @@ def _slow_matrix(place: torch.device) -> torch.Tensor:
     """Returns a matrix that the device squares in `_DELAY` or more. It takes 256 MB at most."""
     for power in range(6, 14):
         matrix = torch.zeros(2**power, 2**power, device=place)
-        if place.type == "cpu" or min(timeit.repeat(lambda: (matrix @ matrix)[0, 0].item(), number=1, repeat=2)) > _DELAY:
+        if (
+            place.type == "cpu"
+            or min(timeit.repeat(lambda: (matrix @ matrix)[0, 0].item(), number=1, repeat=2)) > _DELAY
+        ):
             break
     return matrix
 
 
 @torch.no_grad()
 def _cross(place: torch.device, traffic: str) -> torch.Tensor:
-    """Copies tensors of mixed types as a run does, and returns all that has arrived. No device may round these numbers differently."""
+    """Copies tensors of mixed types as a run does, and returns all that has arrived.
+
+    No device may round these numbers differently.
+    """
     torch.manual_seed(0)
-    kinds = [(1100, torch.float32), (300, torch.bfloat16), (1, torch.float32), (2, torch.float32), (100, torch.float16)]
-    model = FlatModel([torch.nn.ParameterList(torch.zeros(1000, rows, dtype=dtype, device=place).t() for rows, dtype in kinds)])
+    kinds = [
+        (1100, torch.float32),
+        (300, torch.bfloat16),
+        (1, torch.float32),
+        (2, torch.float32),
+        (100, torch.float16),
+    ]
+    model = FlatModel(
+        [torch.nn.ParameterList(torch.zeros(1000, rows, dtype=dtype, device=place).t() for rows, dtype in kinds)]
+    )
     base, tensors = Base(model), model.parameters
     flat, everything, arrived = model.view(torch.randint(-99, 99, [model.size]).float()), range(len(tensors)), []
     matrix = _slow_matrix(place)
@@ -89,7 +106,9 @@ def _gpu_software() -> list[str]:
     with contextlib.suppress(AttributeError):  # PyTorch may be built without NCCL.
         found.append("NCCL " + ".".join(map(str, torch.cuda.nccl.version())))
     with contextlib.suppress(OSError, subprocess.SubprocessError):
-        drivers = subprocess.check_output(["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"], text=True, timeout=30)
+        drivers = subprocess.check_output(
+            ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"], text=True, timeout=30
+        )
         found.append("driver " + drivers.partition("\n")[0])
     return found
 
@@ -97,10 +116,16 @@ def _gpu_software() -> list[str]:
 def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
     usual_cases = [_trial.OVER_TLS, _trial.IN_COLLECTIVE] if Placement.of([device()]).backend else [_trial.OVER_TLS]
-    rows = [row for case in (_trial.CASES if has_all_cases else usual_cases) for row in _trial.compare(case, program, has_all_cases)]
+    rows = [
+        row
+        for case in (_trial.CASES if has_all_cases else usual_cases)
+        for row in _trial.compare(case, program, has_all_cases)
+    ]
     is_good = all(row.good for row in rows)
     finding: dict[str, object] = {"good": is_good, "trainings": list(map(dataclasses.asdict, rows))}
-    finding["fix"] = "" if is_good else "paste this output into a bug report. If only NCCL or Gloo fails, use --exchange tls"
+    finding["fix"] = (
+        "" if is_good else "paste this output into a bug report. If only NCCL or Gloo fails, use --exchange tls"
+    )
     version = subprocess.check_output([program, "--version"], text=True).partition("\n")[0]
     lines = [
         f"The trainings on {device().type} {'pass' if is_good else 'go wrong'}",

@@ -48,27 +48,29 @@ __all__ = ["Strategy"]
 class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     """Makes a Lightning `Trainer` a worker of `paceline run`. Without a run it trains on one device as usual.
 
-    The workers divide the batches of each optimizer step, by whole batches where `accumulate_grad_batches` allows it. `global_step`,
-    `current_epoch` and the schedulers are those of the run. Values that the training logs cover this worker's part, and the run names them.
-    The workers cannot divide several loaders, so each worker then trains on what it reads.
+    The workers divide the batches of each optimizer step, by whole batches where `accumulate_grad_batches` allows it.
+    `global_step`, `current_epoch` and the schedulers are those of the run. Values that the training logs cover this
+    worker's part, and the run names them. The workers cannot divide several loaders, so each worker then trains on
+    what it reads.
 
-    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics that a validation
-    logs. With manual optimization, call `paceline.log` for your losses.
+    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics
+    that a validation logs. With manual optimization, call `paceline.log` for your losses.
 
-    All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. The other workers wait at
-    the end of `fit()`. They go on only if the main script fits again. The workers of a machine call `prepare_data` one after another.
-    Before the first `fit()`, each worker runs the searches of a `Tuner` by itself.
+    All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. The other
+    workers wait at the end of `fit()`. They go on only if the main script fits again. The workers of a machine call
+    `prepare_data` one after another. Before the first `fit()`, each worker runs the searches of a `Tuner` by itself.
 
     Parameters
     ----------
     device
-        Where to train. The default is the first device of the `Trainer`'s accelerator. `paceline run` gives each worker its own GPU.
+        Where to train. The default is the first device of the `Trainer`'s accelerator. `paceline run` gives each
+        worker its own GPU.
 
     Raises
     ------
     InvalidArgument
-        `fit()` raises it before the first step if the `Trainer` reloads a shared loader, or has a callback that cannot work in a run.
-        It raises it later if the script changes its accumulation.
+        `fit()` raises it before the first step if the `Trainer` reloads a shared loader, or has a callback that cannot
+        work in a run. It raises it later if the script changes its accumulation.
 
     Examples
     --------
@@ -110,7 +112,12 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         self._data_lock.close()
 
     def process_dataloader(self, dataloader: object) -> object:
-        if self._takes_part() and isinstance(dataloader, DataLoader) and self.lightning_module and self.lightning_module.trainer.training:
+        if (
+            self._takes_part()
+            and isinstance(dataloader, DataLoader)
+            and self.lightning_module
+            and self.lightning_module.trainer.training
+        ):
             start_lazily(dataloader, skips_first=is_stream(dataloader))
         return dataloader
 
@@ -120,7 +127,9 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             if self.difference:
                 current().backend.report(Effect.DIFFERENCE, "devices", self.difference)
 
-    def backward(self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any) -> torch.Tensor:
+    def backward(
+        self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any
+    ) -> torch.Tensor:
         if self._fit and optimizer:
             self._fit.log_loss(closure_loss, optimizer)
         loss = self._fit.scale(closure_loss) if self._fit else closure_loss
@@ -146,7 +155,9 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     def on_validation_end(self) -> None:
         if self._fit and self.lightning_module:
             metrics = self.lightning_module.trainer.callback_metrics
-            self._fit.log_validation({name: value for name, value in metrics.items() if value is not self._earlier.get(name)})
+            self._fit.log_validation(
+                {name: value for name, value in metrics.items() if value is not self._earlier.get(name)}
+            )
 
     def on_train_end(self) -> None:
         if self._fit:
@@ -154,7 +165,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
             self._fit.name_partial_metrics()
             self._fit.report_decisions()
             self._fit.feeder.end_training()
-        # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in mid-training.
+        # This worker may have become the main one. It gets rank 0 only now, because loggers cannot begin in
+        # mid-training.
         if self._fit and self._fit.feeder.session.settings.is_main_now:
             self.global_rank = 0
             _patches.LIGHTNING.replace(rank_zero_only, "rank", self.global_rank)
@@ -162,8 +174,8 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     def _takes_part(self) -> bool:
         """Says whether this `fit()` trains in the run.
 
-        A tuner's search should not, because it needs the loss of whole batches and a checkpoint of its own. But an earlier `fit()` has
-        replaced Lightning's own loop, so a later search must train in the run.
+        A tuner's search should not, because it needs the loss of whole batches and a checkpoint of its own. But an
+        earlier `fit()` has replaced Lightning's own loop, so a later search must train in the run.
         """
         return environment.settings is not None and (self._fit is not None or not is_tuning())
 
@@ -184,7 +196,10 @@ def _watch_tuners() -> None:
             _tuners.pop()
 
     package = Trainer.__module__.partition(".trainer")[0]  # Lightning has two names.
-    tuning, callbacks = importlib.import_module(f"{package}.tuner.tuning"), importlib.import_module(f"{package}.callbacks")
+    tuning, callbacks = (
+        importlib.import_module(f"{package}.tuner.tuning"),
+        importlib.import_module(f"{package}.callbacks"),
+    )
     for name, finder in ("lr_find", callbacks.LearningRateFinder), ("scale_batch_size", callbacks.BatchSizeFinder):
         _patches.TUNER.wrap(tuning.Tuner, name, tune)
         _patches.TUNER.wrap(finder, name, tune)
@@ -201,7 +216,9 @@ def _declare(metrics: dict[str, Any], name: str, value: Any, *_: Any, **__: Any)
 
 
 class _Fit:
-    """Runs the epochs of one `Trainer.fit()` instead of Lightning's loop over batches, and keeps Lightning's counters true."""
+    """Runs the epochs of one `Trainer.fit()` instead of Lightning's loop over batches, and keeps Lightning's counters
+    true.
+    """
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         module, loader = trainer.lightning_module, trainer.train_dataloader
@@ -214,7 +231,9 @@ class _Fit:
                 "leave that option out, and change the data set in on_train_epoch_end, with the same length",
             )
         if "dataloader_iter" in inspect.signature(module.training_step).parameters:
-            raise InvalidArgument("training_step reads its own batches from dataloader_iter", "let training_step take a batch")
+            raise InvalidArgument(
+                "training_step reads its own batches from dataloader_iter", "let training_step take a batch"
+            )
         self._trainer, self._session = trainer, session
         self._is_automatic = module.automatic_optimization
         self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
@@ -225,29 +244,43 @@ class _Fit:
         self._seen = 0  # Batches of the script's epoch that the loop has passed.
         self._epoch_start = self._loop.total_batches  # Batches before this epoch.
         limit = int(trainer.num_training_batches) if is_shared and trainer.num_training_batches < ENDLESS else None
-        self.feeder = Feeder(session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic)
+        self.feeder = Feeder(
+            session, loader if is_shared else None, trainer.accumulate_grad_batches, limit, not self._is_automatic
+        )
         if session.setup.run_batching:
             trainer.fit_loop.max_batches = self.feeder.length
             if trainer.val_check_batch is not None and trainer.val_check_batch < float("inf"):
-                trainer.val_check_batch = max(1, int(trainer.val_check_batch) * self.feeder.length // session.setup.own_batching.length)
+                trainer.val_check_batch = max(
+                    1, int(trainer.val_check_batch) * self.feeder.length // session.setup.own_batching.length
+                )
 
         scaler = getattr(trainer.precision_plugin, "scaler", None)
         session.add(
-            module, *trainer.optimizers, *(config.scheduler for config in trainer.lr_scheduler_configs), *([scaler] if scaler else [])
+            module,
+            *trainer.optimizers,
+            *(config.scheduler for config in trainer.lr_scheduler_configs),
+            *([scaler] if scaler else []),
         )
         # With manual optimization, global_step counts the calls of all optimizers, and a step of the run is a batch.
         setup, calls = session.setup, trainer.global_step
         step = calls if self._is_automatic else self._epoch_start
         if session.setup.stream:  # The step does not tell the epoch of a stream.
-            session.start_at(step, trainer.current_epoch, -(-self._loop.batches_of_open_epoch // self.feeder.accumulation), calls)
+            session.start_at(
+                step, trainer.current_epoch, -(-self._loop.batches_of_open_epoch // self.feeder.accumulation), calls
+            )
         else:
             session.start_at(step, calls=calls)
-        limits = [0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps, trainer.max_steps if self._is_automatic else 0]
+        limits = [
+            0 if setup.stream else (trainer.max_epochs or 0) * setup.epoch_steps,
+            trainer.max_steps if self._is_automatic else 0,
+        ]
         last_step = min((bound for bound in limits if bound > 0), default=0)
         session.configure(last_step=last_step, optimizer_settings={"gradient_clip_val": trainer.gradient_clip_val})
         session.configure(callbacks=lambda: trainer.callbacks, hook_owner=module)  # type: ignore[attr-defined, unused-ignore]
         self.callbacks = Callbacks(trainer, session, self.feeder.decisions, self._loop.start_epoch, self._muted)
-        self._has_only_lightnings_averages = {type(average) for average in session.components.averages} == {_compat.LightningAverage}
+        self._has_only_lightnings_averages = {type(average) for average in session.components.averages} == {
+            _compat.LightningAverage
+        }
         if is_shared:
             self.feeder.sync_at(self._sync_steps)
             self.feeder.pass_epochs = self.callbacks.pass_epochs
@@ -262,10 +295,15 @@ class _Fit:
 
     def scale(self, loss: torch.Tensor) -> torch.Tensor:
         """Prepares the backward pass of a micro-batch, and returns its loss."""
-        if self._iteration is None or not self._is_automatic or self.feeder.accumulation == len(self._iteration[0].iterations) == 1:
+        if (
+            self._iteration is None
+            or not self._is_automatic
+            or self.feeder.accumulation == len(self._iteration[0].iterations) == 1
+        ):
             return loss
         work, number, step = self._iteration
-        # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange after each one.
+        # This undoes a paceline.weight(). Workers have different numbers of micro-batches, so they cannot exchange
+        # after each one.
         step.defer_exchange(0 if work.iterations[number].exchanges else sys.maxsize)
         self._session.weigh(sum(work.shares))
         return loss * work.factor(number)
@@ -278,23 +316,37 @@ class _Fit:
     def log_loss(self, loss: torch.Tensor, optimizer: Optimizer) -> None:
         """Lightning has divided the loss of a micro-batch by the accumulation."""
         if self._is_automatic:
-            values = {"loss": loss.detach() * self.feeder.accumulation, "learning_rate": optimizer.param_groups[0].get("lr")}
+            values = {
+                "loss": loss.detach() * self.feeder.accumulation,
+                "learning_rate": optimizer.param_groups[0].get("lr"),
+            }
             self._session.recorder.log(telemetry.usable(values))
 
     def log_validation(self, metrics: dict[str, Any]) -> None:
         """The name "loss" belongs to the training."""
         self._validated.update(metrics)
-        self._session.recorder.log(telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()}))
+        self._session.recorder.log(
+            telemetry.usable({"val_loss" if name == "loss" else name: value for name, value in metrics.items()})
+        )
 
     def name_partial_metrics(self) -> None:
         """Lightning would have to wait for all workers to combine their values."""
-        if self._session.loss_report.is_shared and (names := self._loop.logged_names - self._named) and self.feeder.is_main:
+        if (
+            self._session.loss_report.is_shared
+            and (names := self._loop.logged_names - self._named)
+            and self.feeder.is_main
+        ):
             self._named |= names
-            text = "paceline: these logged values cover only one worker's share, even with sync_dist: %s. Also give them to paceline.log()"
+            text = (
+                "paceline: these logged values cover only one worker's share, even with sync_dist: %s. "
+                "Also give them to paceline.log()"
+            )
             logger.warning(text, ", ".join(sorted(names)))
 
     def report_decisions(self) -> None:
-        """Lightning may decide otherwise than alone if a metric covers only this worker's share, or comes from another step."""
+        """Lightning may decide otherwise than alone if a metric covers only this worker's share, or comes from another
+        step.
+        """
         trainer = self._trainer
         watchers = (*trainer.early_stopping_callbacks, *trainer.checkpoint_callbacks, *trainer.lr_scheduler_configs)
         monitored = {getattr(watcher, "monitor", None) for watcher in watchers} & trainer.callback_metrics.keys()
@@ -302,7 +354,10 @@ class _Fit:
         if self.feeder.is_main and monitored and self._has_validated_late:
             self._session.backend.report(Effect.DIFFERENCE, "late_validation", LATE_VALIDATION)
         if self.feeder.is_main and (names or is_tuning()):
-            text = f"{min(names) if names else 'the loss that the Tuner sees'} covers only a worker's share, and Lightning decides by it"
+            text = (
+                f"{min(names) if names else 'the loss that the Tuner sees'} covers only a worker's share, "
+                "and Lightning decides by it"
+            )
             fix = "Monitor a metric of the validation" if names else "Tune before the first fit()"
             self._session.backend.report(Effect.DIFFERENCE, "monitor", f"{text}. {fix}")
 
@@ -310,8 +365,14 @@ class _Fit:
         trainer, first, accumulation = self._trainer, self._session.progress.epoch_start, self.feeder.accumulation
         if self._is_automatic:
             yield from (next_multiple(after, period) for period in self._loop.saving_periods)
-        if trainer.enable_validation and (period := trainer.val_check_batch) and period not in (float("inf"), self.feeder.length):
-            earlier = self._batches_before(self._session.progress.epoch) if trainer.check_val_every_n_epoch is None else 0
+        if (
+            trainer.enable_validation
+            and (period := trainer.val_check_batch)
+            and period not in (float("inf"), self.feeder.length)
+        ):
+            earlier = (
+                self._batches_before(self._session.progress.epoch) if trainer.check_val_every_n_epoch is None else 0
+            )
             batches = next_multiple(earlier + (after - first) * accumulation, int(period)) - earlier
             yield first + math.ceil(batches / accumulation)
 
@@ -337,12 +398,16 @@ class _Fit:
 
     @contextlib.contextmanager
     def _muted(self) -> Iterator[None]:
-        """Makes Lightning treat this worker as one that is not the main one, and drops the values that the module logs."""
+        """Makes Lightning treat this worker as one that is not the main one, and drops the values that the module
+        logs.
+        """
         module, self._is_muted = self._trainer.lightning_module, True
         with contextlib.ExitStack() as stack:
             stack.callback(setattr, self, "_is_muted", False)
             stack.callback(_patches.LIGHTNING.replace(rank_zero_only, "rank", 1))
-            stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, self._trainer.callback_metrics)))
+            stack.callback(
+                _patches.LIGHTNING.replace(module, "log", functools.partial(_declare, self._trainer.callback_metrics))
+            )
             yield
 
     def _run_epoch(self, own_data: Iterator[Any]) -> None:
@@ -350,8 +415,13 @@ class _Fit:
         end, is_cut, passed_steps = self._seen, False, session.progress.step
         while not is_cut and (work := feeder.next_work(own_data, self._redo_validation)):
             if feeder.is_shared and work.window.counts:
-                self.callbacks.start(session.progress.epoch)  # The run may have gone back to a replica from before the epoch's start.
-            first = min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation if feeder.is_shared else end
+                # The run may have gone back to a replica from before the epoch's start.
+                self.callbacks.start(session.progress.epoch)
+            first = (
+                min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation
+                if feeder.is_shared
+                else end
+            )
             end = min(first + work.accumulation, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
             self.name_partial_metrics()
@@ -363,7 +433,8 @@ class _Fit:
             passed_steps = session.progress.step
         if feeder.is_shared:
             session.leave_epoch()
-            if session.settings.policy and feeder.is_main and session.progress.step > passed_steps:  # Another worker has ended the epoch.
+            # Another worker has ended the epoch.
+            if session.settings.policy and feeder.is_main and session.progress.step > passed_steps:
                 self._log_and_save()
             end = self._trained_batches()
             is_complete = end == feeder.length or session.cursor.epoch < session.progress.epoch
@@ -377,26 +448,37 @@ class _Fit:
             self._end_step(end, is_complete)
         is_left_out = session.cursor.is_behind or (session.cursor.is_done and not feeder.is_main)
         if is_left_out and trainer.enable_validation and not self._validated:
-            self._close_step(validates=True)  # The hooks at the end of the epoch expect metrics, and `EarlyStopping` fails without them.
+            # The hooks at the end of the epoch expect metrics, and `EarlyStopping` fails without them.
+            self._close_step(validates=True)
         self._set_steps()
         self.callbacks.end_training_hooks()
         if session.cursor.is_done:
             loop.stop()
 
     def _train(self, work: Work, first: int, end: int) -> bool:
-        """Trains this worker's part of the batches from `first` to `end`. Returns False if the script skips the rest of the epoch."""
+        """Trains this worker's part of the batches from `first` to `end`.
+
+        Returns False if the script skips the rest of the epoch.
+        """
         if self._trainer.accumulate_grad_batches != self.feeder.accumulation:
-            raise InvalidArgument("accumulate_grad_batches has changed during the training", "use one value for all epochs")
+            raise InvalidArgument(
+                "accumulate_grad_batches has changed during the training", "use one value for all epochs"
+            )
         for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
             index = end - 1 if one.exchanges else min(first + number, end - 1)
-            is_last = one.exchanges and work.window.counts and end == (self.feeder.length or self._trainer.num_training_batches)
+            is_last = (
+                one.exchanges
+                and work.window.counts
+                and end == (self.feeder.length or self._trainer.num_training_batches)
+            )
             self._loop.set_batches(index, self._epoch_start + index, is_last)
             self._set_steps()
             step = self._session.begin_iteration(one)
             if one.exchanges and self._is_automatic:
                 step.require_exchange()  # The others wait for this worker even if training_step returns None.
             if self._has_only_lightnings_averages:
-                self._session.counters.on_should_step()  # They follow global_step, which an aborted step does not move.
+                # They follow global_step, which an aborted step does not move.
+                self._session.counters.on_should_step()
             self._iteration = work, number, step
             with self._hiding(work.window, one):
                 if not self._loop.train(batch, zeroes=number == 0, accumulates=not one.exchanges):
@@ -408,13 +490,15 @@ class _Fit:
     def _hiding(self, window: Window, one: Iteration) -> Iterator[None]:
         """Hides a dry run from the callbacks, and keeps dry runs and dummies out of the logged values.
 
-        The hooks that may take part in the gradient still run. A window that stands for missed steps stays visible, so that
-        callbacks can save there.
+        The hooks that may take part in the gradient still run. A window that stands for missed steps stays visible, so
+        that callbacks can save there.
         """
         trainer, module = self._trainer, self._trainer.lightning_module
         with contextlib.ExitStack() as stack:
             if window.is_dry_run or (window.assignment and not one.weight):
-                stack.callback(_patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics)))
+                stack.callback(
+                    _patches.LIGHTNING.replace(module, "log", functools.partial(_declare, trainer.callback_metrics))
+                )
             if window.is_dry_run:
                 starts = [LambdaCallback(on_train_batch_start=own.on_train_batch_start) for own in trainer.callbacks]  # type: ignore[attr-defined, unused-ignore]
                 stack.callback(_patches.LIGHTNING.replace(trainer, "callbacks", starts))

@@ -1,6 +1,7 @@
 """Runs a function of a notebook on several workers.
 
-The workers are new processes and not forks, so the notebook may have used its GPU before. Each worker runs this module.
+The workers are new processes and not forks, so the notebook may have used its GPU before. Each worker runs this
+module.
 """
 
 from __future__ import annotations
@@ -39,7 +40,11 @@ _ERRORS: dict[int, type[Error]] = {2: InvalidArgument, 3: Corruption, 5: Refused
 
 
 def notebook_launcher(
-    function: Callable[..., _T], args: Sequence[Any] = (), num_processes: int | None = None, *, options: Sequence[str] = ()
+    function: Callable[..., _T],
+    args: Sequence[Any] = (),
+    num_processes: int | None = None,
+    *,
+    options: Sequence[str] = (),
 ) -> _T | None:
     """Trains with `function(*args)` on several workers of this machine, as `paceline run` does with a script.
 
@@ -48,8 +53,8 @@ def notebook_launcher(
     Parameters
     ----------
     function
-        It does what a script does, with `paceline.prepare`. Each worker gets a copy of the functions, classes and global
-        variables that it uses. So the notebook's own objects do not change.
+        It does what a script does, with `paceline.prepare`. Each worker gets a copy of the functions, classes and
+        global variables that it uses. So the notebook's own objects do not change.
     args
         The arguments of `function`.
     num_processes
@@ -60,8 +65,8 @@ def notebook_launcher(
     Returns
     -------
     object
-        What `function` returns on the main worker, such as `model.state_dict()`. If that value cannot be pickled, you get a
-        warning and None. The trained model is in `runs/latest/checkpoints` in any case.
+        What `function` returns on the main worker, such as `model.state_dict()`. If that value cannot be pickled, you
+        get a warning and None. The trained model is in `runs/latest/checkpoints` in any case.
 
     Raises
     ------
@@ -108,7 +113,8 @@ def _write_call(folder: pathlib.Path, function: Callable[..., object], args: Seq
             raise
         except Exception as error:
             raise InvalidArgument(
-                f"the function, its arguments or a global variable that it uses cannot be sent to the workers: {error}",
+                "the function, its arguments or a global variable that it uses cannot be sent to the workers: "
+                f"{error}",
                 "make that object inside the function",
             ) from error
 
@@ -122,7 +128,8 @@ def _read_result(folder: pathlib.Path) -> Any:
 
 def _run(words: list[str]) -> tuple[int, str]:
     """Runs `paceline`, and shows its output. Returns its exit code and the end of its standard error."""
-    path = os.pathsep.join(os.path.abspath(entry) for entry in sys.path)  # The workers import what the notebook imports.
+    # The workers import what the notebook imports.
+    path = os.pathsep.join(os.path.abspath(entry) for entry in sys.path)
     prctl = ctypes.CDLL(None).prctl
     with subprocess.Popen(
         [environment.program(), *words],
@@ -146,11 +153,16 @@ def _run(words: list[str]) -> tuple[int, str]:
 
 
 def _show_output(process: subprocess.Popen[bytes]) -> str:
-    """Copies the output to `sys.stdout` and `sys.stderr`, because a notebook shows only these. Returns the end of the errors."""
+    """Copies the output to `sys.stdout` and `sys.stderr`, because a notebook shows only these.
+
+    Returns the end of the errors.
+    """
     tail = ""
     with selectors.DefaultSelector() as selector:
         for pipe, stream in ((process.stdout, sys.stdout), (process.stderr, sys.stderr)):
-            selector.register(cast("Any", pipe), selectors.EVENT_READ, (stream, codecs.getincrementaldecoder("utf-8")("replace")))
+            selector.register(
+                cast("Any", pipe), selectors.EVENT_READ, (stream, codecs.getincrementaldecoder("utf-8")("replace"))
+            )
         while selector.get_map():
             for key, _ in selector.select():
                 stream, decoder = key.data
@@ -185,7 +197,9 @@ def _work(folder: pathlib.Path) -> None:
             cloudpickle.dump(result, file)
         (folder / "unfinished").rename(folder / "result")
     except Exception as error:
-        logger.warning("paceline: the notebook does not get the function's result: %s; return model.state_dict() instead", error)
+        logger.warning(
+            "paceline: the notebook does not get the function's result: %s; return model.state_dict() instead", error
+        )
 
 
 if __name__ == "__main__":

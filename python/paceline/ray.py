@@ -25,7 +25,9 @@ _SCRIPT = "paceline_train_fn.py"
 
 
 def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None = None) -> None:
-    """Reports results from the training function, in place of `ray.train.report`. Only the main worker's reports count.
+    """Reports results from the training function, in place of `ray.train.report`.
+
+    Only the main worker's reports count.
 
     Parameters
     ----------
@@ -37,7 +39,8 @@ def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None =
     if not paceline.is_main() or REPORTS_VARIABLE not in os.environ:
         return
     folder = pathlib.Path(os.environ[REPORTS_VARIABLE])
-    path = checkpoint and checkpoint.to_directory(tempfile.mkdtemp(prefix="checkpoint-", dir=folder))  # The driver takes it from there.
+    # The driver takes it from there.
+    path = checkpoint and checkpoint.to_directory(tempfile.mkdtemp(prefix="checkpoint-", dir=folder))
     line = json.dumps({"metrics": metrics, "checkpoint": path}, default=lambda value: value.tolist())
     with (folder / REPORTS_FILE).open("a") as file:
         file.write(line + "\n")
@@ -55,17 +58,18 @@ class Trainer:
     Parameters
     ----------
     train_fn
-        It does what your script does, with `paceline.prepare`. Use `report`, `paceline.rank` and `paceline.size` in it.
-        `ray.train.report` and `ray.train.get_context` work only under Ray's own trainers.
+        It does what your script does, with `paceline.prepare`. Use `report`, `paceline.rank` and `paceline.size` in
+        it. `ray.train.report` and `ray.train.get_context` work only under Ray's own trainers.
     workers
-        The least and the most workers, or one number for both. Training begins when the least number has a place. The others
-        join when the cluster has room.
+        The least and the most workers, or one number for both. Training begins when the least number has a place. The
+        others join when the cluster has room.
     config
         The argument of `train_fn`. With None, `train_fn` gets no argument.
     resources
         What each worker needs, in Ray's terms: `{"CPU": 1, "GPU": 1}`. The default is one CPU.
     storage_path
-        A folder, or a URI such as `s3://bucket/folder`. Each `fit()` makes a folder there. Only the driver needs access.
+        A folder, or a URI such as `s3://bucket/folder`. Each `fit()` makes a folder there. Only the driver needs
+        access.
     storage_filesystem
         A file system of pyarrow. `storage_path` is then a path in it.
     options
@@ -97,7 +101,9 @@ class Trainer:
     ) -> None:
         least, most = self._workers = (workers, workers) if isinstance(workers, int) else workers
         if not 1 <= least <= most:
-            raise InvalidArgument(f"workers = {workers} is not a range that begins at 1 or more", "write workers=(2, 8)")
+            raise InvalidArgument(
+                f"workers = {workers} is not a range that begins at 1 or more", "write workers=(2, 8)"
+            )
         pickled = base64.b64encode(cloudpickle.dumps((train_fn, () if config is None else (config,)))).decode()
         self._script = f"import paceline.ray\n\npaceline.ray.call({pickled!r})\n"
         self._resources = dict(resources or {"CPU": 1})
@@ -109,7 +115,9 @@ class Trainer:
             try:
                 self._filesystem, self._storage = pyarrow.fs.FileSystem.from_uri(uri)
             except ValueError as error:
-                raise InvalidArgument(str(error), "name a folder, or a URI such as s3://bucket/folder", "storage_path") from error
+                raise InvalidArgument(
+                    str(error), "name a folder, or a URI such as s3://bucket/folder", "storage_path"
+                ) from error
 
     def fit(self) -> ray.train.Result:
         """Trains until the main worker's function returns.
@@ -117,13 +125,14 @@ class Trainer:
         Returns
         -------
         Result
-            The last report, and as `path` the run's folder in the storage. The trained model is in its `checkpoints`. Its `files` has
-            what the main worker has written in its working directory.
+            The last report, and as `path` the run's folder in the storage. The trained model is in its `checkpoints`.
+            Its `files` has what the main worker has written in its working directory.
 
         Raises
         ------
         ray.train.TrainingFailedError
-            The training function failed on the main worker, too many machines were lost at once, or Ray found no room in time.
+            The training function failed on the main worker, too many machines were lost at once, or Ray found no room
+            in time.
         OSError
             The driver cannot write to the storage.
         """

@@ -1,12 +1,12 @@
 """Makes a PyTorch script a worker of a run.
 
-`paceline run -np 4 train.py` starts the script four times, and `prepare()` makes each of them a worker. The workers divide each batch
-by their speeds, so the run trains what the script would train alone. Without `paceline run` the script trains alone, as if the line
-were not there.
+`paceline run -np 4 train.py` starts the script four times, and `prepare()` makes each of them a worker. The workers
+divide each batch by their speeds, so the run trains what the script would train alone. Without `paceline run` the
+script trains alone, as if the line were not there.
 
-The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with exact steps `backward()` ends with
-the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on batches that must not count.
-docs/reference/contract.md says what else a script may rely on.
+The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with exact steps
+`backward()` ends with the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on
+batches that must not count. docs/reference/contract.md says what else a script may rely on.
 """
 
 # To follow a step, read `prepare` and go on in `_adapters/loops.py`. python/README.md describes the whole path.
@@ -78,7 +78,9 @@ class _Script:
     steps_alone: int = 0
     step_counter: RemovableHandle | None = None
     # Without a run: the optimizers that are known, and whether `steps()` counts the steps of each.
-    is_counted: weakref.WeakKeyDictionary[torch.optim.Optimizer, bool] = dataclasses.field(default_factory=weakref.WeakKeyDictionary)
+    is_counted: weakref.WeakKeyDictionary[torch.optim.Optimizer, bool] = dataclasses.field(
+        default_factory=weakref.WeakKeyDictionary
+    )
 
 
 _script = _Script()
@@ -95,35 +97,40 @@ def prepare(
     depends_on_iteration_count: bool = True,
     after_refresh: Callable[[], object] | None = None,
 ) -> Any:
-    """Makes this script a worker of the run. Call it before the training loop, and again for each fold or other training.
+    """Makes this script a worker of the run.
+
+    Call it before the training loop, and again for each fold or other training.
 
     Parameters
     ----------
     *objects
-        The model (or several), the `DataLoader` of the training set, the optimizers, the learning-rate schedulers and the
-        `GradScaler`, in any order. Of several loaders only the first is shared between the workers. The others stay whole.
+        The model (or several), the `DataLoader` of the training set, the optimizers, the learning-rate schedulers and
+        the `GradScaler`, in any order. Of several loaders only the first is shared between the workers. The others
+        stay whole.
 
-        A script that draws its own data gives no loader, and asks `batch_size` for its part. If it has several optimizers, list them
-        in the order of their steps. The global generators of PyTorch, NumPy and Python differ between its workers from here on.
+        A script that draws its own data gives no loader, and asks `batch_size` for its part. If it has several
+        optimizers, list them in the order of their steps. The global generators of PyTorch, NumPy and Python differ
+        between its workers from here on.
 
         Pass a `transformers.Trainer` as the only object. The notes say what happens then.
     split_batches
-        True: the workers divide each batch. False: each batch stays whole, so lockstep needs gradient accumulation to share a step.
-        The default is that of `paceline run`.
+        True: the workers divide each batch. False: each batch stays whole, so lockstep needs gradient accumulation to
+        share a step. The default is that of `paceline run`.
     gradient_accumulation_steps
-        The batches between two optimizer steps of your loop. Then gradients travel once for each step, and not for each batch.
-        See also `should_step`.
+        The batches between two optimizer steps of your loop. Then gradients travel once for each step, and not for
+        each batch. See also `should_step`.
     loss_reduction
-        Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see `weight`.
+        Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see
+        `weight`.
     depends_on_iteration_count
-        False declares that your training depends on no count of iterations, such as `step += 1`, the index of `enumerate` or the
-        patience of an early stop. A count for printing does no harm. A worker may repeat or skip iterations. Without the declaration
-        the verdict is then at best `unchecked`, and a run with `--exact` waits for late workers.
-        Under `--sync`, a loop without the declaration gets a warning, and ends with its learning-rate schedule.
-        False also declares that you give any averaged weights to `register_average`.
+        False declares that your training depends on no count of iterations, such as `step += 1`, the index of
+        `enumerate` or the patience of an early stop. A count for printing does no harm. A worker may repeat or skip
+        iterations. Without the declaration the verdict is then at best `unchecked`, and a run with `--exact` waits for
+        late workers. Under `--sync`, a loop without the declaration gets a warning, and ends with its learning-rate
+        schedule. False also declares that you give any averaged weights to `register_average`.
     after_refresh
-        Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to clip them.
-        Under `--sync` it may only read them.
+        Paceline calls it under `torch.no_grad()` each time the run has written weights into your model, for example to
+        clip them. Under `--sync` it may only read them.
 
     Returns
     -------
@@ -140,20 +147,22 @@ def prepare(
     -----
     These notes hold for a `transformers.Trainer`.
 
-    The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the parameters that train
-    travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log and the checkpoints are those of the run.
-    With exact steps the logged loss is that of the whole batch. Otherwise it is that of the worker's own parts, as are metrics such
-    as TRL's `entropy`. Counts of tokens cover the whole batch. Without `include_num_input_tokens_seen`, they and `total_flos` may be
-    estimates.
+    The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the
+    parameters that train travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log
+    and the checkpoints are those of the run. With exact steps the logged loss is that of the whole batch. Otherwise it
+    is that of the worker's own parts, as are metrics such as TRL's `entropy`. Counts of tokens cover the whole batch.
+    Without `include_num_input_tokens_seen`, they and `total_flos` may be estimates.
 
-    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics of each evaluation.
+    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics
+    of each evaluation.
 
-    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With `resume_from_checkpoint`, only the
-    first machine needs the checkpoint.
+    Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With
+    `resume_from_checkpoint`, only the first machine needs the checkpoint.
 
-    The callbacks of all workers get each log and evaluation. Only the main worker evaluates, reports and saves: on the others,
-    `save_pretrained()` and `push_to_hub()` do nothing. They wait at the end of `train()`, and go on only if the main script trains again.
-    All workers evaluate at the start, for a scheduler that follows a metric, and where a callback asks for it.
+    The callbacks of all workers get each log and evaluation. Only the main worker evaluates, reports and saves: on the
+    others, `save_pretrained()` and `push_to_hub()` do nothing. They wait at the end of `train()`, and go on only if
+    the main script trains again. All workers evaluate at the start, for a scheduler that follows a metric, and where a
+    callback asks for it.
 
     Examples
     --------
@@ -169,9 +178,13 @@ def prepare(
         raise InvalidArgument(f"loss_reduction is {loss_reduction!r}", 'give "mean" or "sum"')
     if split_batches not in (None, True, False):
         raise InvalidArgument(f"split_batches is {split_batches!r}", "give True, False or None")
-    is_trainer = len(objects) == 1 and isinstance(objects[0], getattr(sys.modules.get("transformers.trainer"), "Trainer", ()))
+    is_trainer = len(objects) == 1 and isinstance(
+        objects[0], getattr(sys.modules.get("transformers.trainer"), "Trainer", ())
+    )
     if is_trainer and (gradient_accumulation_steps is not None or loss_reduction != "mean"):
-        raise InvalidArgument("a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out")
+        raise InvalidArgument(
+            "a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out"
+        )
     if in_run():
         session = current()
         options = {"split_batches": split_batches, "after_refresh": after_refresh}
@@ -185,8 +198,12 @@ def prepare(
         Trainings.refuse_late_prepare(session, objects)
         session.begin_training()
         if session.components.models:
-            raise InvalidArgument("paceline.prepare() was called before", "call it once before each training, with everything")
-        session.configure(loss_reduction=loss_reduction, depends_on_iteration_count=depends_on_iteration_count, **options)
+            raise InvalidArgument(
+                "paceline.prepare() was called before", "call it once before each training, with everything"
+            )
+        session.configure(
+            loss_reduction=loss_reduction, depends_on_iteration_count=depends_on_iteration_count, **options
+        )
         advice.caller = "script"
         hub.note_saves()
         _prepare_loop(objects, accumulation)
@@ -219,7 +236,11 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
             "give paceline.prepare() the DataLoader inside, and loop over that loader",
         )
     elif not session.components.optimizers:
-        what = "the workers cannot share this loader, and paceline.prepare() got" if loaders else "paceline.prepare() got no DataLoader and"
+        what = (
+            "the workers cannot share this loader, and paceline.prepare() got"
+            if loaders
+            else "paceline.prepare() got no DataLoader and"
+        )
         raise InvalidArgument(f"{what} no optimizer", fix)
     elif _script.loop is None:
         _script.loop = OwnDataLoop(session, accumulation)
@@ -230,8 +251,9 @@ def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
 def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     """Chooses how the workers divide a step. The run must know that before the loop begins.
 
-    Take two equal workers, and a step of 4 micro-batches with 8 samples each. With `LoaderLoop` each worker runs 4 iterations of 4 samples,
-    so a counter in the loop stays right. With `MicroBatchLoop` each worker trains 2 whole micro-batches.
+    Take two equal workers, and a step of 4 micro-batches with 8 samples each. With `LoaderLoop` each worker runs 4
+    iterations of 4 samples, so a counter in the loop stays right. With `MicroBatchLoop` each worker trains 2 whole
+    micro-batches.
     """
     session, setup = current(), current().setup
     is_accelerated = hasattr(loader, "gradient_state")
@@ -241,7 +263,9 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     if divides_micro_batches and setup.depends_on_iteration_count:
         inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
-        divides_micro_batches = not setup.settings.exact and (leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH)
+        divides_micro_batches = not setup.settings.exact and (
+            leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH
+        )
     if is_accelerated:
         versions.require("accelerate")
         has_micro_batches = divides_micro_batches and leaves_windows_to_accelerate
@@ -255,12 +279,15 @@ def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWi
     if loaders := _loaders_in(objects):
         return BatchWindow(loaders[0], accumulation)
     return BackwardWindow(
-        (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()), accumulation
+        (parameter for model in objects if isinstance(model, torch.nn.Module) for parameter in model.parameters()),
+        accumulation,
     )
 
 
 def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
-    return [component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None]
+    return [
+        component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None
+    ]
 
 
 def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> AnyOptimizer:
@@ -273,7 +300,8 @@ def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> 
     optimizer
         Any optimizer of PyTorch.
     model
-        The model that it trains. Without it, workers match parameters by their order, and do not merge running statistics.
+        The model that it trains. Without it, workers match parameters by their order, and do not merge running
+        statistics.
 
     Returns
     -------
@@ -311,16 +339,20 @@ def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
 
 
 def register_average(average: Any) -> None:
-    """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up. Without a run it does nothing.
+    """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up.
+
+    Without a run it does nothing.
 
     Call it before the first batch. Update the average on all workers, under `if paceline.should_step():`.
-    Under `--sync` a worker makes only some steps. The run then repeats the update of an `AveragedModel` for the other steps.
+    Under `--sync` a worker makes only some steps. The run then repeats the update of an `AveragedModel` for the other
+    steps.
 
     Parameters
     ----------
     average
-        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`. The numbers among its attributes travel too,
-        such as the counter of a warm-up. It may also be a dictionary or list of such objects, tensors and numbers.
+        An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`. The numbers among its attributes
+        travel too, such as the counter of a warm-up. It may also be a dictionary or list of such objects, tensors and
+        numbers.
 
     Raises
     ------
@@ -331,9 +363,12 @@ def register_average(average: Any) -> None:
     --------
     >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
     """
-    if not isinstance(average, (dict, list)) and not (hasattr(average, "state_dict") and hasattr(average, "load_state_dict")):
+    if not isinstance(average, (dict, list)) and not (
+        hasattr(average, "state_dict") and hasattr(average, "load_state_dict")
+    ):
         raise InvalidArgument(
-            f"paceline.register_average() cannot use a {type(average).__name__}", "add state_dict() and load_state_dict()"
+            f"paceline.register_average() cannot use a {type(average).__name__}",
+            "add state_dict() and load_state_dict()",
         )
     if in_run():
         current().add_average(average)
@@ -345,8 +380,8 @@ def register_average(average: Any) -> None:
 def epochs(*bounds: int) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
-    A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier ones too. It
-    sees one batch in each, which changes nothing, and validates.
+    A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier
+    ones too. It sees one batch in each, which changes nothing, and validates.
 
     Examples
     --------
@@ -365,13 +400,16 @@ def epochs(*bounds: int) -> Iterator[int]:
 
 
 def batch_size(n: int) -> int:
-    """Returns this worker's part of a batch of `n` samples, for a script that draws its own data. Without a run it returns `n`.
+    """Returns this worker's part of a batch of `n` samples, for a script that draws its own data.
 
-    Call it for each batch, because the parts follow the machines' speeds. Call it first after `prepare` and after loading a checkpoint,
-    because the first call joins the run.
+    Without a run it returns `n`.
 
-    A gradient counts with the part that the worker has in the step of its backward pass. If you draw a batch one step ahead, the two
-    differ in the few steps where the parts change. The mean is unbiased then too. `weight(len(batch))` makes it exact.
+    Call it for each batch, because the parts follow the machines' speeds. Call it first after `prepare` and after
+    loading a checkpoint, because the first call joins the run.
+
+    A gradient counts with the part that the worker has in the step of its backward pass. If you draw a batch one step
+    ahead, the two differ in the few steps where the parts change. The mean is unbiased then too. `weight(len(batch))`
+    makes it exact.
 
     Examples
     --------
@@ -381,15 +419,19 @@ def batch_size(n: int) -> int:
     if n < 1:
         raise InvalidArgument(f"paceline.batch_size() got {n}", "give the size of the whole batch")
     if in_run() and _script.loop is None:
-        raise InvalidArgument("paceline.batch_size() was called before paceline.prepare()", "prepare the model and the optimizer first")
+        raise InvalidArgument(
+            "paceline.batch_size() was called before paceline.prepare()", "prepare the model and the optimizer first"
+        )
     return _script.loop.batch_size(n) if isinstance(_script.loop, OwnDataLoop) else n
 
 
 def weight(count: float | torch.Tensor) -> None:
-    """Says that the loss of this batch is a mean over `count` tokens, and not over its samples. Call it before `backward()`.
+    """Says that the loss of this batch is a mean over `count` tokens, and not over its samples.
 
-    Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does nothing.
-    A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is compiled.
+    Call it before `backward()`.
+
+    Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does
+    nothing. A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is compiled.
 
     Raises
     ------
@@ -435,18 +477,21 @@ def should_step() -> bool:
 def log(metrics: Mapping[str, Any]) -> None:
     """Records metrics for the run's page, TensorBoard and Prometheus. Without a run it only checks them.
 
-    Call it on every worker, before or after `optimizer.step()`, in each step or in some. The run shows the mean over all workers. Each
-    value weighs the samples of the batch that this worker has now, or its tokens after `weight`. So log means, and not sums.
+    Call it on every worker, before or after `optimizer.step()`, in each step or in some. The run shows the mean over
+    all workers. Each value weighs the samples of the batch that this worker has now, or its tokens after `weight`. So
+    log means, and not sums.
 
-    Outside the loop, a value belongs to the last step. It weighs the samples that this worker has trained since it last logged that name,
-    which suits the mean of an epoch. One worker may log alone, such as the main worker after a validation.
+    Outside the loop, a value belongs to the last step. It weighs the samples that this worker has trained since it
+    last logged that name, which suits the mean of an epoch. One worker may log alone, such as the main worker after a
+    validation.
 
     A call inside the loop takes some microseconds. Values on a GPU are read together, once a second.
 
     Parameters
     ----------
     metrics
-        Names of at most 128 bytes, each with a number, or a tensor or NumPy array of one element. Name the training loss `"loss"`.
+        Names of at most 128 bytes, each with a number, or a tensor or NumPy array of one element. Name the training
+        loss `"loss"`.
 
     Raises
     ------
@@ -463,11 +508,13 @@ def log(metrics: Mapping[str, Any]) -> None:
 
 
 def epoch_loss(alone: float | torch.Tensor) -> float:
-    """Returns the epoch's training loss over all workers, as the run prints it. Call it after the loop over the loader. It never waits.
+    """Returns the epoch's training loss over all workers, as the run prints it.
 
-    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their batches. The losses of one
-    optimizer step add up. With exact steps all workers get the same number, so a scheduler or an early stop may follow it. With merges or
-    under `--sync`, each worker gets an estimate from its own samples.
+    Call it after the loop over the loader. It never waits.
+
+    That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their
+    batches. The losses of one optimizer step add up. With exact steps all workers get the same number, so a scheduler
+    or an early stop may follow it. With merges or under `--sync`, each worker gets an estimate from its own samples.
 
     Parameters
     ----------
@@ -486,9 +533,10 @@ def epoch_loss(alone: float | torch.Tensor) -> float:
 def save(obj: object, path: str | os.PathLike[str]) -> None:
     """Calls `torch.save` on the main worker only. The file is written whole or not at all.
 
-    When it returns on a worker of the main worker's machine, the file is whole and can be loaded. Such a worker waits until the main
-    worker has saved, or has gone on without saving, for 10 minutes at most. If there is no file then, it writes its own object. It never
-    replaces a file. The main worker does not wait. On other machines, `save` does nothing.
+    When it returns on a worker of the main worker's machine, the file is whole and can be loaded. Such a worker waits
+    until the main worker has saved, or has gone on without saving, for 10 minutes at most. If there is no file then,
+    it writes its own object. It never replaces a file. The main worker does not wait. On other machines, `save` does
+    nothing.
 
     Raises
     ------
@@ -502,7 +550,8 @@ def save(obj: object, path: str | os.PathLike[str]) -> None:
             old_files.of_worker(current().settings).keep(os.path.realpath(path))
         saved_folders.note_file(path)
         board.save(obj, pathlib.Path(path), current().moment, current().cursor.is_behind)
-        if not is_main() and not current().cursor.is_behind:  # It may have written a path that the main worker does not use.
+        # It may have written a path that the main worker does not use.
+        if not is_main() and not current().cursor.is_behind:
             saved_files.note_written(current().settings, os.path.realpath(path), "other")
 
 
@@ -515,12 +564,18 @@ def in_run() -> bool:
 
 
 def rank() -> int:
-    """Returns this worker's number, from 0. A shared `IterableDataset` gets 0, because all workers read the same stream."""
+    """Returns this worker's number, from 0.
+
+    A shared `IterableDataset` gets 0, because all workers read the same stream.
+    """
     return environment.settings.rank if environment.settings and not is_reading() else 0
 
 
 def size() -> int:
-    """Returns how many workers there are now. It asks the run once a second at most. A shared `IterableDataset` gets 1."""
+    """Returns how many workers there are now.
+
+    It asks the run once a second at most. A shared `IterableDataset` gets 1.
+    """
     if environment.settings is None or is_reading():
         return 1
     if time.monotonic() > _script.size_time + 1:
@@ -535,8 +590,8 @@ def is_main() -> bool:
     """Says whether this worker is the one that prints, validates and saves.
 
     That is worker 0 at first. If its machine is lost, another worker takes its place, so ask each time.
-    It is false while a late worker passes through epochs that the others have finished. The worker already has the newest weights there, so
-    it would save them under the number of an old epoch.
+    It is false while a late worker passes through epochs that the others have finished. The worker already has the
+    newest weights there, so it would save them under the number of an old epoch.
     """
     return not in_run() or ((is_reading() or current().settings.is_main_now) and not current().cursor.is_behind)
 
@@ -546,8 +601,9 @@ def steps() -> int:
 
     Under a policy, and after this worker has joined or sat out, it may jump. So compare with `>=` and not with `==`.
 
-    The count includes the steps before `paceline run --resume`, and those of a checkpoint that Accelerate's `load_state`, a `Trainer` or
-    Lightning has loaded. If a plain loop loads a checkpoint by itself, add that checkpoint's steps.
+    The count includes the steps before `paceline run --resume`, and those of a checkpoint that Accelerate's
+    `load_state`, a `Trainer` or Lightning has loaded. If a plain loop loads a checkpoint by itself, add that
+    checkpoint's steps.
     """
     if not in_run():
         return _steps_alone()
@@ -555,7 +611,8 @@ def steps() -> int:
         session.counters.on_steps()
     step = session.step
     if session.settings.code and step and step.window.assignment and not step.has_updated:
-        # The worker's first partition has counted the step already. A loss may depend on this number, so all partitions need the same one.
+        # The worker's first partition has counted the step already. A loss may depend on this number, so all
+        # partitions need the same one.
         assignment = step.window.assignment
         return session.progress.updates - (assignment.step - assignment.parts[0].step)
     return session.progress.updates
@@ -586,12 +643,16 @@ def status() -> dict[str, Any]:
 
 
 def metrics() -> dict[str, float]:
-    """Returns the run's metrics as a flat dictionary, for `wandb.log` or `mlflow.log_metrics`. The result is empty without a run.
+    """Returns the run's metrics as a flat dictionary, for `wandb.log` or `mlflow.log_metrics`.
 
-    It has the latest mean of each name that the workers `log`, and `step`, `progress` (0 to 1), `seconds_left`, `speedup`,
-    `samples_per_second` and `workers`. It leaves out what the run does not know or is not finite. The values are a few seconds old.
+    The result is empty without a run.
 
-    You can call it in each step, because a thread asks the run once a second. After a pause it waits 0.5 s at most for fresh values.
+    It has the latest mean of each name that the workers `log`, and `step`, `progress` (0 to 1), `seconds_left`,
+    `speedup`, `samples_per_second` and `workers`. It leaves out what the run does not know or is not finite. The
+    values are a few seconds old.
+
+    You can call it in each step, because a thread asks the run once a second. After a pause it waits 0.5 s at most for
+    fresh values.
 
     Examples
     --------

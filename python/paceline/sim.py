@@ -43,8 +43,8 @@ def cluster(source: str | os.PathLike[str] | Mapping[str, Any] | int) -> Cluster
     Parameters
     ----------
     source
-        The name of a built-in cluster, a cluster file, a dict with the content of such a file, or a number of equal workers.
-        A run's folder or its `decisions.jsonl` gives the cluster that this run had.
+        The name of a built-in cluster, a cluster file, a dict with the content of such a file, or a number of equal
+        workers. A run's folder or its `decisions.jsonl` gives the cluster that this run had.
 
     Raises
     ------
@@ -98,8 +98,8 @@ def _cluster_of_file(path: Path) -> Cluster:
 class PolicyOutcome:
     """The metrics of one policy, as means over the seeds.
 
-    The names and units are those of `paceline sim --json`. For some metrics, `spread` has the lowest and the highest value, and
-    `by_seed` has the value of each seed.
+    The names and units are those of `paceline sim --json`. For some metrics, `spread` has the lowest and the highest
+    value, and `by_seed` has the value of each seed.
     """
 
     policy: str
@@ -157,7 +157,10 @@ class Comparison:
         self._asked = [name for name in asked if name not in self.failed]
         values = self.to_dict()
         names = {field.name for field in fields(PolicyOutcome)}
-        self.policies = [PolicyOutcome(**{key: value for key, value in policy.items() if key in names}) for policy in values["policies"]]
+        self.policies = [
+            PolicyOutcome(**{key: value for key, value in policy.items() if key in names})
+            for policy in values["policies"]
+        ]
         self.cluster: str = values["cluster"]
         self.workers: int = values["workers"]
         self.servers: int = values["servers"]
@@ -228,10 +231,13 @@ class Comparison:
             columns=["policy", "seed", "seconds", "samples", "test_accuracy", "test_loss"],
         )
 
-    def plot_steps(self, policy: str, seconds: float | None = None, ax: matplotlib.axes.Axes | None = None) -> matplotlib.axes.Axes:
+    def plot_steps(
+        self, policy: str, seconds: float | None = None, ax: matplotlib.axes.Axes | None = None
+    ) -> matplotlib.axes.Axes:
         """Draws a lane with the steps of each worker. Pale steps were never applied.
 
-        In a gap the worker waits, or the policy has cancelled its step. The chart shows the first `seconds`, by default twenty mean steps.
+        In a gap the worker waits, or the policy has cancelled its step. The chart shows the first `seconds`, by
+        default twenty mean steps.
         """
         pushes = self.pushes(policy)
         length = pushes["end"] - pushes["start"]
@@ -269,7 +275,10 @@ class Comparison:
         for outcome in self.policies:
             late = "/".join(f"{outcome.staleness[q]:.0f}" for q in ("p50", "p95", "max"))
             accuracy = "" if outcome.test_accuracy is None else f"  accuracy {outcome.test_accuracy:.4f}"
-            lines.append(f"{outcome.policy:{width}}  {outcome.batches_per_second:9.2f}  {outcome.wait_share_mean:7.1%}  {late}{accuracy}")
+            lines.append(
+                f"{outcome.policy:{width}}  {outcome.batches_per_second:9.2f}  {outcome.wait_share_mean:7.1%}  "
+                f"{late}{accuracy}"
+            )
         return "\n".join([*lines, *(f"{policy}: {why}" for policy, why in self.failed.items())])
 
     def __repr__(self) -> str:
@@ -392,10 +401,12 @@ def compare(
     policies
         Spellings, classes, or functions that make a policy: `["bsp", "ssp:3", MyPolicy, lambda: MyPolicy(2)]`.
     train
-        Computes real gradients, so that each policy gets an accuracy. Give a configuration file of `paceline train`, or settings such as
-        `{"train.samples": 60_000}` for a small network on generated data. The model must be `softmax`, `mlp_small` or `mlp`.
+        Computes real gradients, so that each policy gets an accuracy. Give a configuration file of `paceline train`,
+        or settings such as `{"train.samples": 60_000}` for a small network on generated data. The model must be
+        `softmax`, `mlp_small` or `mlp`.
     steps
-        The length of the run in applied pushes for each worker, on average. The default is 1000, if nothing else ends the run.
+        The length of the run in applied pushes for each worker, on average. The default is 1000, if nothing else ends
+        the run.
     seconds
         The length of the run in virtual seconds, instead of `steps`.
     seeds
@@ -408,14 +419,15 @@ def compare(
     InvalidArgument
         A policy is unknown or named twice, or a number is out of range.
     Unavailable
-        All policies have failed, for example because too many workers leave. If only some fail, `Comparison.failed` says why.
+        All policies have failed, for example because too many workers leave. If only some fail, `Comparison.failed`
+        says why.
     ContractError
         Your policy has made a forbidden decision. `paceline.sync.check_contract` shows the shortest example.
 
     Notes
     -----
-    Exceptions of your policy reach the caller unchanged. Built-in policies run in parallel, and then Python policies run one by one.
-    Ctrl+C ends the runs. A long comparison shows its progress on standard error.
+    Exceptions of your policy reach the caller unchanged. Built-in policies run in parallel, and then Python policies
+    run one by one. Ctrl+C ends the runs. A long comparison shows its progress on standard error.
     """
     candidates = _candidates(policies)
     if not isinstance(cluster, Cluster):

@@ -288,7 +288,9 @@ def _plain_fields(who: str, fields: tuple[Any, ...]) -> tuple[Any, ...]:
 
 def _fields(method: str, policy: Policy, decision: object) -> tuple[Any, ...]:
     if not isinstance(decision, Decision):
-        raise TypeError(f"{type(policy).__name__}.{method}() returned {decision!r}; it must return a paceline.sync.Decision")
+        raise TypeError(
+            f"{type(policy).__name__}.{method}() returned {decision!r}; it must return a paceline.sync.Decision"
+        )
     return decision.apply, decision.drop, decision.cancel, decision.release, decision.reason
 
 
@@ -405,8 +407,8 @@ def policies() -> list[PolicyEntry]:
 class Superstep(NamedTuple):
     """The result of `zipline`.
 
-    `barrier` is the time at which the last worker arrives. `wait` is the longest wait, and `total_wait` the sum of all waits. `index`
-    has the number of steps that each worker makes.
+    `barrier` is the time at which the last worker arrives. `wait` is the longest wait, and `total_wait` the sum of all
+    waits. `index` has the number of steps that each worker makes.
     """
 
     barrier: float

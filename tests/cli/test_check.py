@@ -53,7 +53,9 @@ def test_json_has_the_plan(paceline, config):
     assert tomli.loads(plan["toml"])["sync"] | {"compression": None} == plan["config"]["sync"]
     assert plan["processes"] == {"coordinator": 1, "servers": 2, "workers": 4, "evaluator": 1}
     assert plan["policy"]["file"] == "paceline/algo/sync/ssp.cc"
-    assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 1), "model, snapshot, pushes, checkpoint"
+    assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 1), (
+        "model, snapshot, pushes, checkpoint"
+    )
 
 
 @pytest.mark.parametrize(
@@ -146,7 +148,12 @@ def test_a_data_file_that_is_missing_or_cut_short(refused, config, tmp_path):
         assert refused(3, command, told)["where"] == "demo.toml:10"
     folder.mkdir()
     assert "images" in refused(3, *words)["what"]
-    for name in ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte"):
+    for name in (
+        "train-images-idx3-ubyte",
+        "train-labels-idx1-ubyte",
+        "t10k-images-idx3-ubyte",
+        "t10k-labels-idx1-ubyte",
+    ):
         (folder / name).write_bytes(b"\0\0\10\3")
     refused(3, *words)
 

@@ -98,25 +98,43 @@ def test_sketches_send_few_numbers(paceline):
 
 @pytest.mark.parametrize("load,most", [(2, 0.88), (3, 0.90), (6, 0.72)])
 def test_more_work_makes_sketches_shorter_than_plain_factors(paceline, load, most):
-    code = paceline("code", "--scheme", "grouped:s=1", "-d", load, "-n", 6, "--shape", "120,120", "--rank", 32, "--json").json
+    code = paceline(
+        "code", "--scheme", "grouped:s=1", "-d", load, "-n", 6, "--shape", "120,120", "--rank", 32, "--json"
+    ).json
     assert code["numbers_ignoring_rank"] == 120 * 120 / (load - 1)
-    assert code["numbers_of_factors"] == 2 * 32 * (120 + 120) / load, "two workers of a group send each of its 32 samples"
+    assert code["numbers_of_factors"] == 2 * 32 * (120 + 120) / load, (
+        "two workers of a group send each of its 32 samples"
+    )
     assert code["lower_bound"] < code["numbers_sent"] <= most * code["numbers_of_factors"]
     assert code["worst_relative_error"]["float32"] < 2e-5
 
 
 def test_a_square_sketch_reaches_the_lower_bound(paceline, tmp_path):
     code = paceline(
-        "code", "--scheme", "lowrank(ye_abbe:s=1,d=3),rank=4,sketch=square", "-n", 6, "--shape", "64,48", "--dump", "dump", "--json"
+        "code",
+        "--scheme",
+        "lowrank(ye_abbe:s=1,d=3),rank=4,sketch=square",
+        "-n",
+        6,
+        "--shape",
+        "64,48",
+        "--dump",
+        "dump",
+        "--json",
     ).json
     sent = [matrix(tmp_path / "dump" / f"payload_{worker}.csv").size for worker in range(6)]
     assert set(sent) == {code["numbers_sent"]} == {code["lower_bound"]} == {4 * (64 + 48 - 4) // 2}
     assert code["exhaustive"] and code["worst_relative_error"]["float32"] < 1e-3
-    assert not code["exact"] and "exact" not in paceline("code", "--scheme", code["spec"], "-n", 6, "--shape", "64,48").out
+    assert (
+        not code["exact"]
+        and "exact" not in paceline("code", "--scheme", code["spec"], "-n", 6, "--shape", "64,48").out
+    )
 
 
 def test_a_decomposition_reaches_the_lower_bound_and_numpy_can_rebuild_it(paceline, tmp_path):
-    code = paceline("code", "--scheme", "lowrank(frc:s=1),rank=4", "-n", 4, "--shape", "48,64", "--dump", "dump", "--json").json
+    code = paceline(
+        "code", "--scheme", "lowrank(frc:s=1),rank=4", "-n", 4, "--shape", "48,64", "--dump", "dump", "--json"
+    ).json
     assert code["exact"] and code["numbers_sent"] - code["indices_sent"] == code["lower_bound"] == 4 * (48 + 64 - 4)
     payload = matrix(tmp_path / "dump/payload_3.csv")[0]
     assert payload.size == code["numbers_sent"] and payload[0] == 4
@@ -174,7 +192,9 @@ def survivors_in(folder):
 )
 @pytest.mark.parametrize("seed", [1, 2])
 def test_codes_of_many_workers_decode_from_every_set_tried(paceline, tmp_path, spec, workers, seed):
-    code = paceline("code", "--scheme", spec, "-n", workers, "--size", 60, "--seed", seed, "--dump", "dump", "--json").json
+    code = paceline(
+        "code", "--scheme", spec, "-n", workers, "--size", 60, "--seed", seed, "--dump", "dump", "--json"
+    ).json
     folder = tmp_path / "dump"
     encode = matrix(folder / "encode.csv")
     total = sum(matrix(folder / f"gradient_{p}.csv")[0] for p in range(code["k"]))
@@ -202,7 +222,18 @@ def test_codes_of_many_workers_decode_from_every_set_tried(paceline, tmp_path, s
 )
 def test_dumped_sketches_are_those_of_the_gradients(paceline, tmp_path, spec, workers, rank, rows, columns):
     code = paceline(
-        "code", "--scheme", spec, "-n", workers, "--shape", f"{rows},{columns}", "--rank", rank, "--dump", "dump", "--json"
+        "code",
+        "--scheme",
+        spec,
+        "-n",
+        workers,
+        "--shape",
+        f"{rows},{columns}",
+        "--rank",
+        rank,
+        "--dump",
+        "dump",
+        "--json",
     ).json
     folder = tmp_path / "dump"
     p, q = max(rows, columns), min(rows, columns)
@@ -314,7 +345,17 @@ def test_what_makes_no_code_is_refused(refused, words, where, fix):
 def test_codes_lists_the_registry(paceline):
     entries = paceline("list", "codes", "--json").json
     names = [entry["name"] for entry in entries]
-    assert names == ["uncoded", "grouped", "frc", "crc", "cyclic_mds", "ye_abbe", "heterogeneous", "approximate", "lowrank"]
+    assert names == [
+        "uncoded",
+        "grouped",
+        "frc",
+        "crc",
+        "cyclic_mds",
+        "ye_abbe",
+        "heterogeneous",
+        "approximate",
+        "lowrank",
+    ]
     table = paceline("list", "codes").out
     for entry in entries:
         assert list(entry) == ["name", "spec", "example", "doc", "source", "file"]

@@ -39,7 +39,9 @@ def test_help_fits_a_screen_and_begins_with_an_example(paceline):
     done = paceline("--help")
     lines = done.out.splitlines()
     assert done.code == 0 and done.err == ""
-    assert lines[0] == "Examples:" and lines[1].startswith("  paceline train ") and lines[2].startswith("  paceline run ")
+    assert (
+        lines[0] == "Examples:" and lines[1].startswith("  paceline train ") and lines[2].startswith("  paceline run ")
+    )
     assert len(lines) <= 24 and max(map(len, lines)) <= 80
     assert commands_in(done.out) == COMMANDS, "what train starts is not for people"
 
@@ -159,7 +161,10 @@ def test_a_wrong_command_line(refused, words):
 @pytest.mark.parametrize(
     "words, sentence",
     [
-        (["join", "host:1/token", "--no-listen", "--listen", "7077"], "--no-listen: a machine that does not listen has no address"),
+        (
+            ["join", "host:1/token", "--no-listen", "--listen", "7077"],
+            "--no-listen: a machine that does not listen has no address",
+        ),
         (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is no [ADDRESS:]PORT"),
         (["join", "host:1/token", "--advertise", "0.0.0.0:7077"], "--advertise: other machines cannot dial"),
         (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),

@@ -28,7 +28,15 @@ LOCKSTEP |= {"sync.exchange": "tls"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
-OTHERS = {"run.resume", "model.name", "model.program", "model.script", "cluster.workers", "train.epochs", "code.scheme"}
+OTHERS = {
+    "run.resume",
+    "model.name",
+    "model.program",
+    "model.script",
+    "cluster.workers",
+    "train.epochs",
+    "code.scheme",
+}
 OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would wait.
 OTHERS |= {"train.batch_size"}  # A script allows only 1.
 OTHERS |= {"data.target"}  # A script has no table. tests/e2e/test_tables.py resumes one.
@@ -53,7 +61,9 @@ def test_the_round_trip_covers_every_key(paceline):
 
 
 @pytest.mark.parametrize(
-    "settings", [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP], ids=["sgd", "adam", "lockstep"]
+    "settings",
+    [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP],
+    ids=["sgd", "adam", "lockstep"],
 )
 def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")
@@ -69,7 +79,14 @@ def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, sett
     assert newest_spec(tmp_path / "runs") == first | {"run.resume": str(folder), "run.dir": "runs", "data.path": ""}
     assert (folder / ".gitignore").read_text() == "*\n" and not folder.stat().st_mode & 0o077
 
-    done = paceline("run", "--resume", folder, "--set=sync.policy=" if first["sync.policy"] else "--sync=bsp", "train.sh", env=SHELL)
+    done = paceline(
+        "run",
+        "--resume",
+        folder,
+        "--set=sync.policy=" if first["sync.policy"] else "--sync=bsp",
+        "train.sh",
+        env=SHELL,
+    )
     assert done.code == 2 and "leave out --sync" in done.err
     done = paceline("train", "--resume", folder)
     assert done.code == 2 and "paceline run --resume" in done.err
@@ -88,7 +105,9 @@ def test_a_worker_program_finds_the_run_and_its_data_from_any_folder(paceline, t
     assert tomli.loads((tmp_path / "seen.toml").read_text())["data"]["path"] == str(tmp_path.resolve() / "data")
 
 
-@pytest.mark.parametrize("option", ["--exact", "--set=sync.force_sharing=true", "--code=lowrank", "--sync=bsp", "--exchange=collective"])
+@pytest.mark.parametrize(
+    "option", ["--exact", "--set=sync.force_sharing=true", "--code=lowrank", "--sync=bsp", "--exchange=collective"]
+)
 def test_merge_refuses_a_way_without_merges(paceline, tmp_path, option):
     (tmp_path / "train.sh").touch()
     done = paceline("run", "--merge", option, "train.sh", env=SHELL)

@@ -31,7 +31,16 @@ SUMMARY = {
     "pushes": {"applied": 1875, "dropped": 0, "repeated": 0},
     "bytes": {"pushed": 1300000000, "pulled": 2600000000},
     "failures": [
-        {"role": "worker", "rank": 1, "cause": "signal", "signal": 9, "exit_code": None, "at_seconds": 31.4, "at_step": 517, "text": None}
+        {
+            "role": "worker",
+            "rank": 1,
+            "cause": "signal",
+            "signal": 9,
+            "exit_code": None,
+            "at_seconds": 31.4,
+            "at_step": 517,
+            "text": None,
+        }
     ],
     "param_sha256": "ab" * 32,
     "accuracy": [{"seconds": 20, "samples": 50000, "version": 1, "accuracy": 0.85, "loss": 0.5}],
@@ -109,7 +118,9 @@ def test_report_compares_in_one_file(paceline, refused, runs, tmp_path):
 @pytest.mark.parametrize("words", [["runs"], ["status"], ["status", "--json"], ["report", "latest"]], ids=" ".join)
 def test_a_foreign_summary_cannot_control_the_terminal(paceline, runs, words):
     text = "evil\x1b]52;c;eA==\x07\x9b\nforged"
-    (runs / "latest/summary.json").write_text(json.dumps(SUMMARY | {"model": text, "failures": [SUMMARY["failures"][0] | {"text": text}]}))
+    (runs / "latest/summary.json").write_text(
+        json.dumps(SUMMARY | {"model": text, "failures": [SUMMARY["failures"][0] | {"text": text}]})
+    )
     shown = paceline(*words).out
     assert "evil" in shown and shown.replace("\n", "").isprintable() and "\nforged" not in shown
 

@@ -7,11 +7,14 @@ import pytest
 from conftest import PACELINE
 
 
-@pytest.mark.parametrize("words", [["run", "missing.py"], ["run", "--on=ray", "-np=0", "shlex.py"], ["doctor"]], ids=" ".join)
+@pytest.mark.parametrize(
+    "words", [["run", "missing.py"], ["run", "--on=ray", "-np=0", "shlex.py"], ["doctor"]], ids=" ".join
+)
 def test_a_helper_imports_nothing_from_the_working_directory(paceline, tmp_path, words):
     for name in ("torch", "shlex", "json"):
         (tmp_path / f"{name}.py").write_text("open('imported', 'w')")
-    (python := tmp_path / "python").write_text(f'#!/bin/sh\ntouch started\nexec {sys.executable} -S "$@"')  # Without PyTorch it is quick.
+    # Without PyTorch it is quick.
+    (python := tmp_path / "python").write_text(f'#!/bin/sh\ntouch started\nexec {sys.executable} -S "$@"')
     python.chmod(0o755)
     paceline(*words, env={"PACELINE_PYTHON": str(python), "HIP_VISIBLE_DEVICES": "0", "PYTHONPATH": ""})
     assert (tmp_path / "started").exists() and not (tmp_path / "imported").exists()

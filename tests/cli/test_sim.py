@@ -93,7 +93,9 @@ def test_a_table_for_people(paceline):
 
 def data_of(report):
     """Returns the data inside a report."""
-    return json.loads(re.search(r'<script id="data" type="application/json">(.*?)</script>', report.read_text(), re.S)[1])
+    return json.loads(
+        re.search(r'<script id="data" type="application/json">(.*?)</script>', report.read_text(), re.S)[1]
+    )
 
 
 def test_a_report(paceline, tmp_path):
@@ -137,7 +139,17 @@ def test_a_report_of_anything_is_whole_and_small(paceline, tmp_path, words):
     name = '<b>\\u0001&\\"' + 200 * "x"
     (tmp_path / "c.json").write_text(f'{{"name": "{name}", "workers": [{{"step": 1}}]}}')
     many = ",".join(
-        ["bsp", "asp", "ssp:1", "ssp:3", "dssp:1-4", "dssp_literal:1-4", "elastic_bsp:4", "elastic_bsp:30,predictor=last", "ssp:30"]
+        [
+            "bsp",
+            "asp",
+            "ssp:1",
+            "ssp:3",
+            "dssp:1-4",
+            "dssp_literal:1-4",
+            "elastic_bsp:4",
+            "elastic_bsp:30,predictor=last",
+            "ssp:30",
+        ]
     )
     assert paceline("sim", *words, "--compare", many, "--report", "r.html").code == 0
     page = (tmp_path / "r.html").read_text()
@@ -147,12 +159,16 @@ def test_a_report_of_anything_is_whole_and_small(paceline, tmp_path, words):
 
 @pytest.mark.parametrize("cluster, gain", [("gpu_generations", 1.3), ("one_slow_of_eight", 3)])
 def test_dynamic_ssp_outruns_ssp_on_unequal_workers(paceline, cluster, gain):
-    ssp, dssp = paceline("sim", "--cluster", cluster, "--steps", 300, "--compare", "SSP:15,DynamicSSP", "--json").json["policies"]
+    ssp, dssp = paceline("sim", "--cluster", cluster, "--steps", 300, "--compare", "SSP:15,DynamicSSP", "--json").json[
+        "policies"
+    ]
     assert dssp["batches_per_second"] >= gain * ssp["batches_per_second"]
 
 
 def test_stalls_leave_fresher_gradients_than_under_asp(paceline):
-    out = paceline("sim", "--cluster", "heavy_tail", "--steps", 300, "--compare", "asp,dssp,elastic_bsp,ringmaster", "--json").json
+    out = paceline(
+        "sim", "--cluster", "heavy_tail", "--steps", 300, "--compare", "asp,dssp,elastic_bsp,ringmaster", "--json"
+    ).json
     asp, dssp, elastic, ringmaster = (policy["staleness"]["max"] for policy in out["policies"])
     assert dssp <= asp / 2
     assert elastic < asp
@@ -216,7 +232,9 @@ def test_the_built_in_task_needs_only_its_data(paceline, refused):
 def test_two_workers_learn_as_well_without_waiting(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     words = ["--set", "cluster.workers=2", "--set", "cluster.step_floor_ms=[10, 20]"]
-    bsp, asp = paceline("sim", "--train", "c.toml", *words, "--compare", "bsp,asp", "--seeds", 3, "--json").json["policies"]
+    bsp, asp = paceline("sim", "--train", "c.toml", *words, "--compare", "bsp,asp", "--seeds", 3, "--json").json[
+        "policies"
+    ]
     assert asp["test_accuracy"] > bsp["test_accuracy"] - 0.02
     assert asp["staleness"]["max"] > 0
 
@@ -333,7 +351,12 @@ def test_a_failure_says_when_and_who(refused, tmp_path):
     (tmp_path / "c.json").write_text('{"workers": [{"step": 1, "leaves": 5}, {"step": 1, "dies": 7}]}')
     error = refused(4, "sim", "--cluster", "c.json", "--compare", "asp", "--seed", 3)
     assert error["where"] == "c, asp, seed 3" and "leaves" in error["fix"]
-    for words in ("after 7.0 s of virtual time", "no worker is left", "worker 0 at 5.0 s (step", "worker 1 at 7.0 s (step"):
+    for words in (
+        "after 7.0 s of virtual time",
+        "no worker is left",
+        "worker 0 at 5.0 s (step",
+        "worker 1 at 7.0 s (step",
+    ):
         assert words in error["what"], error
     (tmp_path / "c.json").write_text('{"workers": [{"step": 1}], "network": {"latency": 100}}')
     error = refused(4, "sim", "--cluster", "c.json", "--compare", "asp")
@@ -376,7 +399,11 @@ def test_a_target_that_was_never_measured_is_not_missed(paceline, tmp_path):
     assert paceline("sim", *words).out.count("never measured") == 2
 
 
-OFFICE = {"parameters": 5_000_000, "network": {"latency": 0.02, "bandwidth": 12.5e6}, "workers": [{"step": 0.3, "count": 3}, {"step": 0.9}]}
+OFFICE = {
+    "parameters": 5_000_000,
+    "network": {"latency": 0.02, "bandwidth": 12.5e6},
+    "workers": [{"step": 0.3, "count": 3}, {"step": 0.9}],
+}
 
 
 def test_a_slow_network_is_seen(paceline, tmp_path):
@@ -391,7 +418,9 @@ def test_a_slow_network_is_seen(paceline, tmp_path):
 
 def test_k_sync_makes_the_pushes_that_its_formula_says(paceline, tmp_path):
     """Dutta et al. 2018: of 8 workers with exponential steps, K of 4 take H(8) - H(4) of their mean."""
-    (tmp_path / "c.json").write_text(json.dumps({"workers": [{"step": {"distribution": "exponential", "mean": 1}, "count": 8}]}))
+    (tmp_path / "c.json").write_text(
+        json.dumps({"workers": [{"step": {"distribution": "exponential", "mean": 1}, "count": 8}]})
+    )
     out = paceline("sim", "--cluster", "c.json", "--steps", 5000, "--compare", "k_sync:4", "--json").json
     wanted = 4 / sum(1 / left for left in (8, 7, 6, 5))
     assert wanted == pytest.approx(6.30, abs=0.005)

@@ -11,7 +11,13 @@ def brute_force(rows):
     wait, barrier = min((max(ends) - min(ends), max(ends)) for ends in itertools.product(*rows))
     steps = [sum(end <= barrier for end in row) for row in rows]
     ends = [row[k - 1] for row, k in zip(rows, steps)]
-    return {"steps": steps, "end_times": ends, "barrier": barrier, "wait": wait, "total_wait": sum(barrier - end for end in ends)}
+    return {
+        "steps": steps,
+        "end_times": ends,
+        "barrier": barrier,
+        "wait": wait,
+        "total_wait": sum(barrier - end for end in ends),
+    }
 
 
 def written(rows, draw):

@@ -1,4 +1,7 @@
-"""Networks and losses for audits on the rounding device. A job has a model, its samples, a function that collates them, and its loss."""
+"""Networks and losses for audits on the rounding device.
+
+A job has a model, its samples, a function that collates them, and its loss.
+"""
 
 import gzip
 from typing import Any, NamedTuple
@@ -50,7 +53,9 @@ class Block(nn.Module):
             self.body = nn.Sequential(convolution(inputs, width, 3, stride), nn.ReLU(), convolution(width, width, 3))
         else:
             middle = convolution(width, width, 3, stride)
-            self.body = nn.Sequential(convolution(inputs, width, 1), nn.ReLU(), middle, nn.ReLU(), convolution(width, outputs, 1))
+            self.body = nn.Sequential(
+                convolution(inputs, width, 1), nn.ReLU(), middle, nn.ReLU(), convolution(width, outputs, 1)
+            )
         self.skip = nn.Identity() if (inputs, stride) == (outputs, 1) else convolution(inputs, outputs, 1, stride)
 
     def forward(self, x):
@@ -58,8 +63,13 @@ class Block(nn.Module):
 
 
 def fashion(size):
-    with gzip.open(FASHION / "train-images-idx3-ubyte.gz") as images, gzip.open(FASHION / "train-labels-idx1-ubyte.gz") as labels:
-        pixels = torch.tensor(numpy.frombuffer(images.read(16 + 784 * SAMPLES), numpy.uint8, offset=16)).view(-1, 1, 28, 28)
+    with (
+        gzip.open(FASHION / "train-images-idx3-ubyte.gz") as images,
+        gzip.open(FASHION / "train-labels-idx1-ubyte.gz") as labels,
+    ):
+        pixels = torch.tensor(numpy.frombuffer(images.read(16 + 784 * SAMPLES), numpy.uint8, offset=16)).view(
+            -1, 1, 28, 28
+        )
         pixels = F.interpolate(pixels / 80 - 1, size, mode="bilinear") + 0.1 * torch.randn(SAMPLES, 3, size, size)
         return list(zip(pixels, labels.read(8 + SAMPLES)[8:]))
 
@@ -91,7 +101,9 @@ def language_model(loss="mean", name="HuggingFaceTB/SmolLM2-135M-Instruct"):
     torch.manual_seed(0)
     model = transformers.AutoModelForCausalLM.from_pretrained(name, dtype=torch.bfloat16)
     model = peft.get_peft_model(model, peft.LoraConfig(target_modules=["q_proj", "v_proj"])).train()
-    tokens = torch.tensor(transformers.AutoTokenizer.from_pretrained(name)((ROOT / "LICENSE").read_text())["input_ids"])
+    tokens = torch.tensor(
+        transformers.AutoTokenizer.from_pretrained(name)((ROOT / "LICENSE").read_text())["input_ids"]
+    )
     spans = zip(torch.randint(len(tokens) - 20, [SAMPLES]), torch.randint(4, 14, [SAMPLES]))
 
     def loss_of(texts):

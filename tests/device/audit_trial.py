@@ -1,6 +1,7 @@
 """Audits a job again and again on the rounding device, with a step of training after each audit.
 
-One real session makes the readings of both workers, and changes its card in between. The program audit_judge has the coordinator's part.
+One real session makes the readings of both workers, and changes its card in between. The program audit_judge has the
+coordinator's part.
 """
 
 import dataclasses
@@ -47,7 +48,9 @@ def audit(job, cards, count):
     loader = torch.utils.data.DataLoader(samples, job.batch, shuffle=True, collate_fn=job.collate)
 
     def script(_):
-        session = Session(Settings(), lambda *arguments: JudgedBackend(judge, device, cards, samples, results, run, *arguments))
+        session = Session(
+            Settings(), lambda *arguments: JudgedBackend(judge, device, cards, samples, results, run, *arguments)
+        )
         session.add(job.model, optimizer)
         session.configure(depends_on_iteration_count=False)
         LoaderLoop(session, loader, 1)
@@ -59,8 +62,13 @@ def audit(job, cards, count):
                 job.loss_of(*batch).backward()
                 optimizer.step()
 
-    # A run restarts its audit when it learns batch norm's minimum. This judge cannot, so it gets the minimum for one pixel at once.
-    command = [BIN / "audit_judge", str(job.batch), str(batch_norm.first_min_samples(FlatModel([job.model]), is_audited=False))]
+    # A run restarts its audit when it learns batch norm's minimum. This judge cannot, so it gets the minimum for one
+    # pixel at once.
+    command = [
+        BIN / "audit_judge",
+        str(job.batch),
+        str(batch_norm.first_min_samples(FlatModel([job.model]), is_audited=False)),
+    ]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as judge:
         run.train(script, 1)
     return results

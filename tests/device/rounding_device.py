@@ -1,7 +1,8 @@
 """Makes the CPU round as a GPU does, in the forward and the backward pass. It adds no noise.
 
-Tensor cores take narrow inputs, add their products in float32, and round the result. cuBLAS and cuDNN choose a kernel by the card and by
-the shapes, and each kernel adds in its own order. Here the card and the shapes choose where a sum is split in two.
+Tensor cores take narrow inputs, add their products in float32, and round the result. cuBLAS and cuDNN choose a kernel
+by the card and by the shapes, and each kernel adds in its own order. Here the card and the shapes choose where a sum
+is split in two.
 """
 
 import zlib
@@ -13,7 +14,10 @@ aten = torch.ops.aten
 
 
 class RoundingDevice(TorchDispatchMode):
-    """Tensors of 16 bits keep their types. As in PyTorch's defaults, convolutions round float32 to TF32, and matrix products do not."""
+    """Tensors of 16 bits keep their types.
+
+    As in PyTorch's defaults, convolutions round float32 to TF32, and matrix products do not.
+    """
 
     def __init__(self, card=0):
         super().__init__()
@@ -41,10 +45,16 @@ class RoundingDevice(TorchDispatchMode):
     def _convolution(self, inputs, weight, bias, *options):
         """Needs at least two input channels, in one group."""
         split, inputs, weight = self._split(inputs, inputs.shape[1]), _narrow(inputs), _narrow(weight)
-        first = aten.convolution(inputs[:, :split], weight[:, :split], None if bias is None else bias.float(), *options)
+        first = aten.convolution(
+            inputs[:, :split], weight[:, :split], None if bias is None else bias.float(), *options
+        )
         return first + aten.convolution(inputs[:, split:], weight[:, split:], None, *options)
 
 
 def _narrow(tensor):
     """Returns float32 with the ten bits of TF32's mantissa."""
-    return ((tensor.view(torch.int32) + 0x1000) & ~0x1FFF).view(torch.float32) if tensor.dtype == torch.float32 else tensor.float()
+    return (
+        ((tensor.view(torch.int32) + 0x1000) & ~0x1FFF).view(torch.float32)
+        if tensor.dtype == torch.float32
+        else tensor.float()
+    )

@@ -1,8 +1,11 @@
-"""Importing this module gives PyTorch the accelerator "sim", and makes the module `torch.sim`. That cannot be undone in a process.
+"""Importing this module gives PyTorch the accelerator "sim", and makes the module `torch.sim`.
 
-The device refuses tensors of the CPU and `.numpy()`, and has its own thread for the backward pass. `launch` queues imaginary work, and
-each blocking transfer waits for that work, as on a GPU. A copy to pinned memory gives garbage until somebody waits for it.
-Kernels run at once, so the device cannot show a race between two streams. It has no sparse tensors and no random generator of its own.
+That cannot be undone in a process.
+
+The device refuses tensors of the CPU and `.numpy()`, and has its own thread for the backward pass. `launch` queues
+imaginary work, and each blocking transfer waits for that work, as on a GPU. A copy to pinned memory gives garbage
+until somebody waits for it. Kernels run at once, so the device cannot show a race between two streams. It has no
+sparse tensors and no random generator of its own.
 
 The fixture `sim_device` builds the library, and lets a test's scripts import this module.
 """
@@ -45,7 +48,10 @@ class Stream:
 
 
 class Event:
-    """The device reaches an event only when somebody waits for it or for a later one. So no count of waits depends on timing."""
+    """The device reaches an event only when somebody waits for it or for a later one.
+
+    So no count of waits depends on timing.
+    """
 
     def __init__(self, stream, copy=None):
         self._stream, self._copy, self._due, self._is_reached = stream, copy, stream.idle_at, False
@@ -57,14 +63,18 @@ class Event:
     def synchronize(self):
         if not threading.current_thread().name.startswith("paceline"):
             places = (f"{frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_stack(sys._getframe()))
-            caller = next((place for place in places if not place.startswith((__file__, torch.__path__[0] + os.sep))), "torch")
+            caller = next(
+                (place for place in places if not place.startswith((__file__, torch.__path__[0] + os.sep))), "torch"
+            )
             waits["/".join(caller.split(os.sep)[-2:])] += 1
         if (seconds := self._due - time.monotonic()) > 0:
             time.sleep(seconds)
         with _lock:
             while not self._is_reached:
                 event = self._stream.events.popleft()
-                assert not event._copy or _library.sim_device_finish(ctypes.c_void_p(event._copy)), "the source of a copy has changed"
+                assert not event._copy or _library.sim_device_finish(ctypes.c_void_p(event._copy)), (
+                    "the source of a copy has changed"
+                )
                 event._is_reached = True
 
 
@@ -77,7 +87,9 @@ def current_stream(_device=None):
 
 @contextlib.contextmanager
 def stream(chosen):
-    assert hasattr(_thread, "has_device") or threading.current_thread() is threading.main_thread(), "a new thread would use GPU 0"
+    assert hasattr(_thread, "has_device") or threading.current_thread() is threading.main_thread(), (
+        "a new thread would use GPU 0"
+    )
     before, _thread.stream = current_stream(), chosen
     try:
         yield

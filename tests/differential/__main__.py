@@ -19,13 +19,21 @@ def parse_seeds(text):
 
 def parse_arguments():
     parser = argparse.ArgumentParser("python tests/differential", description=__doc__)
-    parser.add_argument("seeds", nargs="*", type=parse_seeds, help="such as 7 or 200-300 (default: the seeds that cover all pairs)")
+    parser.add_argument(
+        "seeds", nargs="*", type=parse_seeds, help="such as 7 or 200-300 (default: the seeds that cover all pairs)"
+    )
     parser.add_argument("--print", action="store_true", help="print the scripts, and run nothing")
     parser.add_argument("--cold", action="store_true", help="start each script in a new Python, and not in a fork")
-    parser.add_argument("--force-sharing", action="store_true", help="share each step as CI does, and do not ask the planner")
+    parser.add_argument(
+        "--force-sharing", action="store_true", help="share each step as CI does, and do not ask the planner"
+    )
     parser.add_argument("--jobs", type=int, default=2, help="cases that run at once (default: 2)")
-    parser.add_argument("--step-seconds", type=float, default=0.4, help="imitated time of a step; a busy machine needs more than 0.4")
-    parser.add_argument("--folder", type=pathlib.Path, default=runner.BUILD / "differential", help="place for the files of each seed")
+    parser.add_argument(
+        "--step-seconds", type=float, default=0.4, help="imitated time of a step; a busy machine needs more than 0.4"
+    )
+    parser.add_argument(
+        "--folder", type=pathlib.Path, default=runner.BUILD / "differential", help="place for the files of each seed"
+    )
     for name, values in cases.CHOICES.items():
         parser.add_argument(f"--{name}", type=type(values[0]), choices=values, help="replaces the seed's choice")
     return parser.parse_args()

@@ -13,13 +13,24 @@ CHOICES = {
     "collation": ["stacked", "masked", "loader_process", "persistent_process", "padding", "augmented"],
     "loss": ["mean", "sum", "class_weights", "ignored_labels", "self_labels", "contrastive"],
     "accumulation": [1, 2, 3],
-    "callbacks": ["usual", "monitors", "finetuning", "ema", "swa"],  # The frameworks' own. Transformers has only the first two kinds.
+    # The frameworks' own. Transformers has only the first two kinds.
+    "callbacks": ["usual", "monitors", "finetuning", "ema", "swa"],
     "optimizer": ["momentum", "clipped", "adamw", "groups"],
     "average": ["none", "with_counter"],
     "schedule": ["constant", "one_cycle", "by_epoch", "plateau", "deque"],
     "evaluation": ["at_end", "by_epoch", "by_steps", "early_stop"],
     "saving": ["at_end", "by_epoch", "best", "open_file"],
-    "day": ["calm", "stall", "stall_main", "kill", "kill_main", "resume", "resume_new_code", "resume_new_rate", "resume_stall"],
+    "day": [
+        "calm",
+        "stall",
+        "stall_main",
+        "kill",
+        "kill_main",
+        "resume",
+        "resume_new_code",
+        "resume_new_rate",
+        "resume_stall",
+    ],
     "moment": ["in_epoch", "after_epoch"],
     "fleet": ["equal", "slow_main", "three"],
 }
@@ -77,7 +88,10 @@ class Case:
 
     @property
     def may_count(self):
-        """Whether the run must assume that the loop counts its iterations. The patience of an early stop is such a count."""
+        """Whether the run must assume that the loop counts its iterations.
+
+        The patience of an early stop is such a count.
+        """
         return self.has_own_loop and (self.loop != "declared" or self.evaluation == "early_stop")
 
     @property
@@ -97,16 +111,20 @@ class Case:
     def needs_takeover(self):
         """In an epoch's first step the run waits for the main worker, which knows the order of the samples.
 
-        It also waits if that worker could never catch up. A late main worker replays each step on its least part, and one of two
-        whole micro-batches takes as long as the others' step.
+        It also waits if that worker could never catch up. A late main worker replays each step on its least part, and
+        one of two whole micro-batches takes as long as the others' step.
         """
         replays_slowly = self.accumulation == 2 and self.loss in ("class_weights", "ignored_labels")
         needs_main = self.moment != "in_epoch" or replays_slowly
-        return self.is_healthy and (self.day in ("stall", "resume_stall") or (self.day == "stall_main" and not needs_main))
+        return self.is_healthy and (
+            self.day in ("stall", "resume_stall") or (self.day == "stall_main" and not needs_main)
+        )
 
     @property
     def draws_order_globally(self):
-        """Whether the order of the samples may depend on PyTorch's global generator, from which each validation draws too."""
+        """Whether the order of the samples may depend on PyTorch's global generator, from which each validation draws
+        too.
+        """
         return self.sampler == "shuffle" or (self.sampler == "stream" and self.collation.endswith("_process"))
 
     @property
@@ -141,12 +159,17 @@ class Case:
 
     def script(self, epochs=4, boost=1):
         template = TEMPLATES.get_template(f"{'own_loop' if self.has_own_loop else self.loop}.py.jinja")
-        return template.render(vars(self), case=self, epochs=epochs, boost=boost, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS)
+        return template.render(
+            vars(self), case=self, epochs=epochs, boost=boost, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS
+        )
 
 
 @functools.cache
 def pairwise_rows():
-    """Covers all pairs of choices. A hazard can hide the other choices of its row, so the healthy pairs have rows of their own."""
+    """Covers all pairs of choices.
+
+    A hazard can hide the other choices of its row, so the healthy pairs have rows of their own.
+    """
     import covertable  # Only the group `full` has it.
 
     return [*covertable.make(HEALTHY_CHOICES), *covertable.make(CHOICES)]

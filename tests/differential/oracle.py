@@ -13,9 +13,12 @@ from differential.cases import EPOCH_STEPS
 _LEAST_SHARED_STEPS = 3
 _TOLERANCE = 2e-5  # Absolute and relative. One lost sample moves a weight by about 1e-3.
 _ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_MODE")
-# These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those counts.
+# These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those
+# counts.
 _PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
-_PROCESS_ENTRIES = re.compile(r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$")
+_PROCESS_ENTRIES = re.compile(
+    r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$"
+)
 _DOUBTS_OF_LATENESS = {"local_steps", "lost_change", "incomplete_step"}
 _DOUBTS_OF_A_COUNT = {"own_count", "skipped_steps", "loop_iterations"}
 _DOUBTS_OF_AN_EDIT = {"resume_new_code": {"unchecked_edit"}, "resume_new_rate": {"unchecked_edit", "edit"}}
@@ -32,7 +35,10 @@ def errors(case, alone, shared):
 
 
 def shortfalls(case, shared):
-    """Returns a sentence for each sign that the day has not gone as planned. With default settings, a busy machine can cause these."""
+    """Returns a sentence for each sign that the day has not gone as planned.
+
+    With default settings, a busy machine can cause these.
+    """
     found = []
     if case.day != "calm" and not shared.has_had_fault:
         found.append("the day's fault has not happened")
@@ -76,7 +82,11 @@ def _check_environment(alone, shared):
     for update in shared.updates:
         found = {"PWD": str(shared.folder)} | update["environment"]
         found["PYTHONPATH"] = found["PYTHONPATH"].rpartition(":")[2]  # The run puts its own folders first.
-        names |= {name for name, _ in expected.items() ^ found.items() if name in expected or not _ADDED_VARIABLES.fullmatch(name)}
+        names |= {
+            name
+            for name, _ in expected.items() ^ found.items()
+            if name in expected or not _ADDED_VARIABLES.fullmatch(name)
+        }
     if names:
         yield f"these variables differ: {', '.join(sorted(names))}"
 
@@ -91,7 +101,10 @@ def _check_result(case, alone, shared):
 
 
 def _check_new_rate(case, alone, shared):
-    """The weights differ from those of the new script alone. But after the resume, the run must have its samples, rates and length."""
+    """The weights differ from those of the new script alone.
+
+    But after the resume, the run must have its samples, rates and length.
+    """
     if not (case.is_healthy and shared.has_had_fault and _changes_by_lateness(case).isdisjoint(doubts(shared))):
         return
     expected = {update["step"]: update for update in alone.updates}
@@ -147,7 +160,8 @@ def _compare_updates(alone, shared):
 def _compare_files(case, alone, shared):
     expected, found = saved_files(alone), saved_files(shared)
     for name, content in sorted(expected.items()):
-        # A script that starts again has lost its variables. The run then keeps the file that the script replaces, and names it.
+        # A script that starts again has lost its variables. The run then keeps the file that the script replaces, and
+        # names it.
         copies = [copy for copy in found if copy.startswith(f"{name}.old")] if case.restarts_a_script else []
         named = [found[copy] for copy in copies if copy in shared.output and case.has_own_loop]
         if name not in found:
@@ -158,14 +172,19 @@ def _compare_files(case, alone, shared):
         for known in (name, *copies):
             found.pop(known, None)
     for name in found:
-        # If Lightning saves during a stop, the resumed run saves that step again under another name, and deletes only its own file.
+        # If Lightning saves during a stop, the resumed run saves that step again under another name, and deletes only
+        # its own file.
         if not (case.resumes and re.search(rf"step={shared.summary['ledger']['before']}(-v1)?\.ckpt$", name)):
             yield f"only the run has written {name}"
 
 
 def saved_files(outcome):
     out = outcome.folder / "out"
-    return {str(path.relative_to(out)): _plain(_load(path), str(outcome.folder)) for path in out.rglob("*") if path.is_file()}
+    return {
+        str(path.relative_to(out)): _plain(_load(path), str(outcome.folder))
+        for path in out.rglob("*")
+        if path.is_file()
+    }
 
 
 def _load(path):
@@ -205,7 +224,11 @@ def first_difference(expected, found, place):
         keys = range(len(expected))
     else:
         are_floats = isinstance(expected, float) and isinstance(found, float)
-        is_equal = math.isclose(expected, found, rel_tol=_TOLERANCE, abs_tol=_TOLERANCE) if are_floats else expected == found
+        is_equal = (
+            math.isclose(expected, found, rel_tol=_TOLERANCE, abs_tol=_TOLERANCE) if are_floats else expected == found
+        )
         return None if is_equal else f"{place} is {found!r:.60} for {expected!r:.60}"
-    differences = (first_difference(expected[key], found[key], f"{place}/{key}") for key in keys if expected[key] != found[key])
+    differences = (
+        first_difference(expected[key], found[key], f"{place}/{key}") for key in keys if expected[key] != found[key]
+    )
     return next(filter(None, differences), None)

@@ -1,4 +1,7 @@
-"""Cases under a policy. Their workers call no optimizer, so these cases compare counts and the final state. README.md states the rules."""
+"""Cases under a policy.
+
+Their workers call no optimizer, so these cases compare counts and the final state. README.md states the rules.
+"""
 
 import dataclasses
 import json
@@ -15,7 +18,8 @@ _STOP_STEP = EPOCH_STEPS + 3
 class PolicyCase:
     """`loop` also chooses the fault.
 
-    The run of `declared` is stopped and resumed. `accelerate` resumes from its own checkpoint. `counted` misses the end of its schedule.
+    The run of `declared` is stopped and resumed. `accelerate` resumes from its own checkpoint. `counted` misses the
+    end of its schedule.
     """
 
     loop: str
@@ -27,11 +31,16 @@ class PolicyCase:
 
     @property
     def is_exact(self):
-        """Whether the workers divide each batch, and so must give the values of plain Python. Otherwise each batch stays whole."""
+        """Whether the workers divide each batch, and so must give the values of plain Python.
+
+        Otherwise each batch stays whole.
+        """
         return self.policy == "bsp"
 
     def script(self):
-        return TEMPLATES.get_template("policy.py.jinja").render(vars(self), case=self, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS)
+        return TEMPLATES.get_template("policy.py.jinja").render(
+            vars(self), case=self, step_samples=STEP_SAMPLES, epoch_steps=EPOCH_STEPS
+        )
 
 
 def run_alone(case, folder, python):
@@ -43,12 +52,16 @@ def run_alone(case, folder, python):
 def run_shared(case, folder, python):
     runner.write_script(case.script(), folder)
     options = ["--sync", case.policy, "--set", f"sync.split_batches={'on' if case.is_exact else 'off'}"]
-    commands = {"declared": [options, ["--resume", "latest"]], "accelerate": [options, options], "counted": [options]}[case.loop]
+    commands = {"declared": [options, ["--resume", "latest"]], "accelerate": [options, options], "counted": [options]}[
+        case.loop
+    ]
     codes = []
     for number, words in enumerate(commands):
         stops = case.loop == "declared" and number == 0
         (folder / "day.json").write_text(json.dumps({"command": number, "stop_step": _STOP_STEP if stops else None}))
-        codes.append(runner.execute([PACELINE, "run", "-np", "2", *words, "train.py"], folder, {"PACELINE_PYTHON": str(python)}))
+        codes.append(
+            runner.execute([PACELINE, "run", "-np", "2", *words, "train.py"], folder, {"PACELINE_PYTHON": str(python)})
+        )
     return runner.Outcome.read(folder, codes)
 
 
@@ -58,7 +71,12 @@ def errors(case, alone, shared):
         return [f"the script fails under plain Python:\n{alone.output}"]
     if shared.exit_codes != {"declared": [130, 0], "accelerate": [0, 0], "counted": [0]}[case.loop]:
         return [f"the run has ended with the exit codes {shared.exit_codes}"]
-    return [*_check_sharing(shared), *_check_resume(shared), *_check_rates(alone, shared), *_check_result(case, alone, shared)]
+    return [
+        *_check_sharing(shared),
+        *_check_resume(shared),
+        *_check_rates(alone, shared),
+        *_check_result(case, alone, shared),
+    ]
 
 
 def _check_sharing(shared):
@@ -80,7 +98,8 @@ def _check_resume(shared):
 def _check_rates(alone, shared):
     """Each batch has the rate of its step, or 0 after the schedule's end.
 
-    A worker's very first batch is an exception. Only its first call of the scheduler shows that the schedule follows steps.
+    A worker's very first batch is an exception. Only its first call of the scheduler shows that the schedule follows
+    steps.
     """
     rates = [batch["rate"] for batch in _batches_of(alone, 0)]
     for batch in [*_batches_of(shared, 0)[1:], *_batches_of(shared, 1)[1:]]:

@@ -1,4 +1,6 @@
-"""Runs inside a generated script. It records each update through PyTorch's hooks, and does not ask Paceline what has happened.
+"""Runs inside a generated script.
+
+It records each update through PyTorch's hooks, and does not ask Paceline what has happened.
 
 If the folder has a `day.json`, the probe also imitates slow machines, and causes the day's fault.
 """
@@ -61,11 +63,18 @@ class Day:
     def await_others(self):
         """The training is short, so a worker that starts late would miss it."""
         pathlib.Path(f"ready-{self.rank}").touch()
-        _wait_until(lambda: all(os.path.exists(f"ready-{rank}") for rank in range(len(self._plan["sample_seconds"]))), _DEADLINE)
+        _wait_until(
+            lambda: all(os.path.exists(f"ready-{rank}") for rank in range(len(self._plan["sample_seconds"]))),
+            _DEADLINE,
+        )
 
     def before_forward(self, tracer, inputs):
         plan = self._plan
-        if self.rank == plan["victim"] and self._steps() >= plan["fault_step"] and not os.path.exists(f"fault-{plan['fault']}"):
+        if (
+            self.rank == plan["victim"]
+            and self._steps() >= plan["fault_step"]
+            and not os.path.exists(f"fault-{plan['fault']}")
+        ):
             self._cause_fault(plan["fault"], tracer.training)
         if tracer.training:
             time.sleep(plan["sample_seconds"][self.rank] * len(inputs[0]))
@@ -77,7 +86,8 @@ class Day:
         if fault == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
         elif fault == "stall":
-            later_updates = f"{self._steps() + (2 if self.rank else 1)}-*"  # After any step, the run may wait for the main worker.
+            # After any step, the run may wait for the main worker.
+            later_updates = f"{self._steps() + (2 if self.rank else 1)}-*"
             _wait_until(lambda: any(pathlib.Path("updates").glob(later_updates)), self._plan["stall_seconds"])
         else:
             _press_ctrl_c()
@@ -117,7 +127,8 @@ def watch_policy(net, optimizer, read_state=dict):
         if is_shared:  # No worker completes its first batch before the other one has a batch too.
             pathlib.Path(f"ready-{day['command']}-{paceline.rank()}").touch()
             _wait_until(lambda: all(os.path.exists(f"ready-{day['command']}-{rank}") for rank in (0, 1)), _DEADLINE)
-        if day["stop_step"] and paceline.steps() >= day["stop_step"]:  # Each worker waits here, so none can end the training first.
+        # Each worker waits here, so none can end the training first.
+        if day["stop_step"] and paceline.steps() >= day["stop_step"]:
             with contextlib.suppress(FileExistsError):  # A second Ctrl+C would not wait for the checkpoint.
                 pathlib.Path("fault-stop").touch(exist_ok=False)
                 _press_ctrl_c()

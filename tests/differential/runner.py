@@ -57,9 +57,13 @@ class WarmPythons(contextlib.ExitStack):
             listener.bind(address)
             listener.listen()
             command = [sys.executable, source, "serve", str(listener.fileno()), "torch._dynamo", module]
-            self.enter_context(subprocess.Popen(command, env=_ENVIRONMENT, stdin=subprocess.PIPE, pass_fds=[listener.fileno()]))
+            self.enter_context(
+                subprocess.Popen(command, env=_ENVIRONMENT, stdin=subprocess.PIPE, pass_fds=[listener.fileno()])
+            )
         client = shlex.join([sys.executable, "-IS", source, "call", address])
-        program.write_text(f'#!/bin/sh\n[ "$1" = train.py ] && exec {client} "$@"\nexec {shlex.quote(sys.executable)} "$@"\n')
+        program.write_text(
+            f'#!/bin/sh\n[ "$1" = train.py ] && exec {client} "$@"\nexec {shlex.quote(sys.executable)} "$@"\n'
+        )
         program.chmod(0o755)
 
 
@@ -96,8 +100,8 @@ def run_alone(case, folder, python):
 def run_shared(case, folder, python, step_seconds, forces_sharing):
     """A step sleeps for `step_seconds` on the fastest worker.
 
-    With default settings, that makes sharing pay. With `forces_sharing`, all workers share each step however long it takes, and only
-    a command with a stall may go on without a late worker.
+    With default settings, that makes sharing pay. With `forces_sharing`, all workers share each step however long it
+    takes, and only a command with a stall may go on without a late worker.
     """
     write_script(case.first_script(), folder)
     codes = []
@@ -142,7 +146,9 @@ def execute(command, folder, variables):
     command = ["env", "--default-signal=INT", *command]  # A shell's background job would ignore Ctrl+C.
     with (folder / "output.txt").open("a") as log:
         streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-        process = subprocess.Popen(command, cwd=folder, env=_ENVIRONMENT | variables, start_new_session=True, **streams)
+        process = subprocess.Popen(
+            command, cwd=folder, env=_ENVIRONMENT | variables, start_new_session=True, **streams
+        )
     try:
         (folder / "pid").write_text(str(process.pid))
         return process.wait(2 * DEADLINE)

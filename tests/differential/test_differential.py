@@ -16,12 +16,47 @@ EARLY_STOP = {"evaluation": "early_stop", "saving": "best"}
 OWN_STATE = {"sampler": "stream", "collation": "persistent_process", "average": "with_counter"}
 CASES = [
     Case(1, "trainer", **EARLY_STOP, sampler="stream", accumulation=2, day="kill_main", moment="after_epoch"),
-    Case(2, "lightning", **EARLY_STOP, callbacks="ema", schedule="deque", optimizer="adamw", day="kill_main", moment="after_epoch"),
+    Case(
+        2,
+        "lightning",
+        **EARLY_STOP,
+        callbacks="ema",
+        schedule="deque",
+        optimizer="adamw",
+        day="kill_main",
+        moment="after_epoch",
+    ),
     Case(3, "plain", sampler="reused", loss="self_labels", schedule="one_cycle", saving="open_file", fleet="three"),
-    Case(4, "accelerate", accumulation=3, optimizer="clipped", schedule="one_cycle", evaluation="by_epoch", fleet="slow_main"),
-    Case(12, "trainer", **EARLY_STOP, collation="masked", loss="ignored_labels", day="resume"),  # It stops at a step with a log.
-    Case(6, "lightning", **OWN_STATE, accumulation=2, callbacks="swa", evaluation="early_stop", saving="by_epoch", day="resume"),
-    Case(7, "declared", sampler="stream", collation="loader_process", schedule="one_cycle", evaluation="by_epoch", day="kill"),
+    Case(
+        4,
+        "accelerate",
+        accumulation=3,
+        optimizer="clipped",
+        schedule="one_cycle",
+        evaluation="by_epoch",
+        fleet="slow_main",
+    ),
+    # It stops at a step with a log.
+    Case(12, "trainer", **EARLY_STOP, collation="masked", loss="ignored_labels", day="resume"),
+    Case(
+        6,
+        "lightning",
+        **OWN_STATE,
+        accumulation=2,
+        callbacks="swa",
+        evaluation="early_stop",
+        saving="by_epoch",
+        day="resume",
+    ),
+    Case(
+        7,
+        "declared",
+        sampler="stream",
+        collation="loader_process",
+        schedule="one_cycle",
+        evaluation="by_epoch",
+        day="kill",
+    ),
     Case(8, "torchrun", sampler="distributed", loss="class_weights", saving="by_epoch", day="resume_stall"),
     Case(9, "declared", optimizer="groups", schedule="one_cycle", day="resume_new_rate"),
 ]
@@ -49,13 +84,20 @@ def problems_of(case, folder, python):
 @pytest.fixture(scope="module")
 def futures(request, tmp_path_factory):
     """Starts all selected cases, three at once. So it imports each framework only once."""
-    selected = [item.callspec.params["case"] for item in request.session.items if request.fixturename in item.fixturenames]
+    selected = [
+        item.callspec.params["case"] for item in request.session.items if request.fixturename in item.fixturenames
+    ]
     with runner.WarmPythons() as pythons, concurrent.futures.ThreadPoolExecutor(3) as pool:
-        yield {case: pool.submit(problems_of, case, tmp_path_factory.mktemp("case"), pythons.program_for(case)) for case in selected}
+        yield {
+            case: pool.submit(problems_of, case, tmp_path_factory.mktemp("case"), pythons.program_for(case))
+            for case in selected
+        }
 
 
 @pytest.mark.xdist_group("differential")
-@pytest.mark.parametrize("case", [*CASES, *POLICY_CASES], ids=lambda case: f"{case.loop}-{getattr(case, 'day', None) or case.policy}")
+@pytest.mark.parametrize(
+    "case", [*CASES, *POLICY_CASES], ids=lambda case: f"{case.loop}-{getattr(case, 'day', None) or case.policy}"
+)
 def test_a_case_shares_steps_meets_its_fault_and_agrees_with_plain_python(futures, case):
     problems = futures[case].result()
     assert not problems, problems

@@ -1,7 +1,8 @@
 """A stand-in for `python SCRIPT` that has imported its libraries already. Imports would take most of a case's time.
 
-A server imports the libraries, but never Paceline. A client sends its arguments, folder, environment and open files. The server forks
-a supervisor, which forks the script. The client passes signals on, and ends as the script does. The script dies with the client.
+A server imports the libraries, but never Paceline. A client sends its arguments, folder, environment and open files.
+The server forks a supervisor, which forks the script. The client passes signals on, and ends as the script does. The
+script dies with the client.
 """
 
 import atexit
@@ -23,7 +24,12 @@ _MAX_REQUEST = 1 << 17
 
 def call(address, *arguments):
     descriptors = [int(name) for name in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{name}")]
-    request = {"arguments": arguments, "folder": os.getcwd(), "environment": dict(os.environ), "descriptors": descriptors}
+    request = {
+        "arguments": arguments,
+        "folder": os.getcwd(),
+        "environment": dict(os.environ),
+        "descriptors": descriptors,
+    }
     link = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     link.connect(address)
     socket.send_fds(link, [json.dumps(request).encode()], descriptors)

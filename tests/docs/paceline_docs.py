@@ -47,7 +47,10 @@ def in_table(text):
 def policies_table():
     lines = ["| spelling | example | what it does | source |", "|---|---|---|---|"]
     for p in policies():
-        lines.append(f"| [`{in_table(p['spec'])}`](../../{p['file']}) | `{p['example']}` | {in_table(p['doc'])} | {p['source']} |")
+        lines.append(
+            f"| [`{in_table(p['spec'])}`](../../{p['file']}) | `{p['example']}` | {in_table(p['doc'])} | "
+            f"{p['source']} |"
+        )
     return lines
 
 

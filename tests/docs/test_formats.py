@@ -30,7 +30,16 @@ def assigned(path, variable, begin="", end="\x00"):
 def test_files_of_a_run():
     header = (docs.ROOT / "paceline/store/run_folder.h").read_text()
     named = set(re.findall(r'path / "([\w.-]+)"', header))
-    named |= {"processes.json", "map.json", "owner.key", "ssh.json", "follows", "main-worker.state", "main-worker.files", "training-began"}
+    named |= {
+        "processes.json",
+        "map.json",
+        "owner.key",
+        "ssh.json",
+        "follows",
+        "main-worker.state",
+        "main-worker.files",
+        "training-began",
+    }
     named |= {"first-worker.state", "saved-folders", "saved-files", "NAME.fetched"}
     listed = {name.split("/")[0] for name in first_column(section(JSON, "A run's folder"))}
     assert listed == named | {"logs"}

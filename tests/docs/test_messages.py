@@ -15,4 +15,8 @@ def test_each_quoted_message_is_in_one_source_file():
     sources = [re.sub(r'"\s*\n\s*f?"', "", path.read_text()) for path in paths if not path.name.endswith("_test.cc")]
     quotes = re.findall(r"^> (.*)", (docs.ROOT / "docs/troubleshooting.md").read_text(), re.M)
     assert len(quotes) > 30
-    assert [quote for quote in quotes if not any(all(part.strip() in text for part in quote.split("…")) for text in sources)] == []
+    assert [
+        quote
+        for quote in quotes
+        if not any(all(part.strip() in text for part in quote.split("…")) for text in sources)
+    ] == []

@@ -64,7 +64,9 @@ def test_there_are_commands_to_test():
 def test_cheap_commands_work_as_shown(page, command, output):
     environment = {**os.environ, "PATH": f"{docs.BIN}:{os.environ['PATH']}"}
     folder = docs.ROOT / os.path.dirname(page) if page.startswith("examples") else docs.ROOT
-    run = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, capture_output=True, text=True, check=False, timeout=60)
+    run = subprocess.run(
+        ["bash", "-c", command], cwd=folder, env=environment, capture_output=True, text=True, check=False, timeout=60
+    )
     assert run.returncode == 0, run.stderr
     if output is not None:
         assert shown(run.stdout) == shown(output)

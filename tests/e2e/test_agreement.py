@@ -1,4 +1,7 @@
-"""A machine that differs from the first one is refused, or warned of. A resumed script is compared with its checkpoint."""
+"""A machine that differs from the first one is refused, or warned of.
+
+A resumed script is compared with its checkpoint.
+"""
 
 import json
 import re
@@ -27,13 +30,17 @@ with open("epochs", "a", buffering=1) as epochs:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("mode", [["--split-batches", "on", *FORCE_SHARING], ["--sync", "asp"]], ids=["split", "whole"])
+@pytest.mark.parametrize(
+    "mode", [["--split-batches", "on", *FORCE_SHARING], ["--sync", "asp"]], ids=["split", "whole"]
+)
 def test_both_screens_name_what_differs(tmp_path, mode):
     first, second = tmp_path / "first", tmp_path / "second"
     for folder in (first, second):
         folder.mkdir()
         (folder / "train.py").write_text(SCRIPT)
-        (folder / "layers.py").write_text(f"import torch\nmake = lambda: torch.nn.Embedding(1000, 2)  # {folder.name}\n")
+        (folder / "layers.py").write_text(
+            f"import torch\nmake = lambda: torch.nn.Embedding(1000, 2)  # {folder.name}\n"
+        )
         (folder / "epochs").touch()
     reasons = [
         r"the length of the source of the training set is 999 on \S+, but 1000 on the first machine",
@@ -41,16 +48,25 @@ def test_both_screens_name_what_differs(tmp_path, mode):
         "--accept-difference code,data,optimizer",
         r"the file layers.py is not the same on \S+ as on the first machine.*copy the code",
     ]
-    run = start_script("train.py", 1000, 0.05, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20, *mode], cwd=first)
+    run = start_script(
+        "train.py", 1000, 0.05, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20, *mode], cwd=first
+    )
     try:
         key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
         refused = start_script("train.py", 999, 5, command="join", options=[key, "-np", 1], cwd=second)
         screen = refused.communicate(timeout=300)[1]
-        assert refused.returncode == 4 and [len(re.findall(pattern, screen)) for pattern in reasons] == [1, 1, 1, 1], screen
+        assert refused.returncode == 4 and [len(re.findall(pattern, screen)) for pattern in reasons] == [1, 1, 1, 1], (
+            screen
+        )
 
         (second / "layers.py").write_text((first / "layers.py").read_text())
-        accepted = start_script("train.py", 700, 0.05, command="join", options=[key, "-np", 1, "--accept-difference", "data"], cwd=second)
-        wait_for("three epochs on other data", lambda: (second / "epochs").read_text().count("\n") > 2 or accepted.poll() is not None)
+        accepted = start_script(
+            "train.py", 700, 0.05, command="join", options=[key, "-np", 1, "--accept-difference", "data"], cwd=second
+        )
+        wait_for(
+            "three epochs on other data",
+            lambda: (second / "epochs").read_text().count("\n") > 2 or accepted.poll() is not None,
+        )
         assert accepted.poll() is None, accepted.communicate()[1]
     finally:
         run.terminate()

@@ -23,7 +23,9 @@ def updates(run):
 
 def stop_for_ten_updates(run, worker, hold):
     def went_on_without():
-        pushed = "".join("x" if any(push[0] == worker for apply in d["apply"] for push in apply) else "-" for d in updates(run))
+        pushed = "".join(
+            "x" if any(push[0] == worker for apply in d["apply"] for push in apply) else "-" for d in updates(run)
+        )
         return "-" * 10 in pushed
 
     os.kill(run.pid("worker", worker), signal.SIGSTOP)
@@ -39,7 +41,9 @@ def of_each_update(run):
     """What the servers made of the payloads, and the plain mean of the partitions' gradients at the same
     parameters, update after update: float64 [parameters] each, from what quick_worker.cc keeps."""
     folder = run.folder()
-    looks = sorted((int.from_bytes(path.read_bytes()[:8], "little"), path) for path in (folder / "gradients").glob("*.parameters"))
+    looks = sorted(
+        (int.from_bytes(path.read_bytes()[:8], "little"), path) for path in (folder / "gradients").glob("*.parameters")
+    )
     versions = [numpy.fromfile(path, "<f4", offset=8).astype(float) for _, path in looks]
     versions.append(parameters_of(folder / "checkpoints/final.safetensors"))
     for (_, path), at, after in zip(looks, versions, versions[1:], strict=False):

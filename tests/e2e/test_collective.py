@@ -6,7 +6,8 @@ import pytest
 from conftest import FORCE_SHARING, NO_TAKEOVER
 from test_split_batches import run
 
-# The gradient has two buckets and several all-reduces. Each fault waits until a group has committed two steps since the last fault.
+# The gradient has two buckets and several all-reduces. Each fault waits until a group has committed two steps since
+# the last fault.
 SCRIPT = """
 import os, pathlib, signal, subprocess
 import torch
@@ -59,7 +60,17 @@ for epoch in paceline.epochs(globals().get("EPOCHS", 10**6)):
 
 @pytest.mark.full
 def test_a_worker_that_fails_freezes_and_dies_in_the_all_reduce_changes_no_weight(tmp_path):
-    options = ["-n", 3, "--exchange", "collective", *FORCE_SHARING, "--step-floor-ms", 150, "--set", "cluster.restarts=0"]
+    options = [
+        "-n",
+        3,
+        "--exchange",
+        "collective",
+        *FORCE_SHARING,
+        "--step-floor-ms",
+        150,
+        "--set",
+        "cluster.restarts=0",
+    ]
     printed, summary, weights = run(tmp_path, SCRIPT, *options)
     alone = runpy.run_path(str(tmp_path / "train.py"), {"EPOCHS": int(printed[0])})["model"].state_dict()
     assert weights["mask"] == alone.pop("mask")
@@ -89,7 +100,9 @@ for batch in loader:
 @pytest.mark.full
 @pytest.mark.parametrize("route", ["collective", "tls"])
 def test_each_gradient_travels_in_the_type_of_its_weights(tmp_path, route):
-    _, summary, _ = run(tmp_path, TYPES, "-n", 2, "--exchange", route, *FORCE_SHARING, "--step-floor-ms", 150, *NO_TAKEOVER)
+    _, summary, _ = run(
+        tmp_path, TYPES, "-n", 2, "--exchange", route, *FORCE_SHARING, "--step-floor-ms", 150, *NO_TAKEOVER
+    )
     assert summary["exact"] and not summary["failures"] and min(summary["steps"]) > 3
     assert (summary["collective_exchanges"] > 3) == (route == "collective")
     assert summary["bytes"]["pulled"] < 2 * 8 * 40_000 * 10.2

@@ -45,7 +45,9 @@ def test_both_hosts_end_with_one_good_model(tmp_path, dtype, options, bits, kind
         folder.mkdir()
         (folder / "train.py").write_text(SCRIPT)
     own = ["-np", 1, "--step-floor-ms", 250]
-    run = start_script("train.py", dtype, options=[*own, "--open=127.0.0.1:0", "--min-machines", 2, *options, *NO_TAKEOVER], cwd=first)
+    run = start_script(
+        "train.py", dtype, options=[*own, "--open=127.0.0.1:0", "--min-machines", 2, *options, *NO_TAKEOVER], cwd=first
+    )
     said = ""
     while not (invitation := re.search(r"paceline join (\S+)", said)):
         said += next(run.stderr)

@@ -44,7 +44,9 @@ def test_the_pytorch_demo_prints_a_row_for_each_way(paceline):
     options = ["--data", "generated", "--images", 5120, "--step-floor-ms", 10]
     demo = paceline("demo", "--pytorch", *options, env={"PACELINE_PYTHON": sys.executable})
     assert demo.code == 0, demo.err
-    rows = dict(re.findall(r"^(\w[\w ]*?) +[\d.]+ s +([\d.]+) % +(?:[\d.]+ of a possible [\d.]+|unknown: .*)$", demo.out, re.M))
+    rows = dict(
+        re.findall(r"^(\w[\w ]*?) +[\d.]+ s +([\d.]+) % +(?:[\d.]+ of a possible [\d.]+|unknown: .*)$", demo.out, re.M)
+    )
     assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default with faults"]
     assert min(map(float, rows.values())) > 15  # Guessing gives 10 %.
     assert "generated data" in demo.out and "speeds are emulated" in demo.out
@@ -56,7 +58,9 @@ def test_the_script_learns_from_files(tmp_path, data):
         size = 16 + 1280 * 784 if "images" in path.name else 8 + 1280
         (tmp_path / f"{path.name}.gz").write_bytes(gzip.compress(path.read_bytes()[:size], 1))
     variables = ENVIRONMENT | {"PYTHONPATH": f"{ROOT}/python:{ENVIRONMENT['PYTHONPATH']}"}
-    subprocess.run([sys.executable, "-m", "paceline._demo.train", "--data", tmp_path], cwd=tmp_path, env=variables, check=True)
+    subprocess.run(
+        [sys.executable, "-m", "paceline._demo.train", "--data", tmp_path], cwd=tmp_path, env=variables, check=True
+    )
     _, accuracy = json.loads((tmp_path / "curve.json").read_text())[-1]
     assert accuracy > 0.15
 

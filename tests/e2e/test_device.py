@@ -1,4 +1,7 @@
-"""Scripts on the simulated accelerator of tests/device. It cannot show races between streams, sparse gradients or a second device."""
+"""Scripts on the simulated accelerator of tests/device.
+
+It cannot show races between streams, sparse gradients or a second device.
+"""
 
 import json
 import statistics
@@ -12,7 +15,8 @@ from test_split_batches import run
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("sim_device")]
 
-# Each worker leaves a line for each step: the step, a checksum of the weights, the loss, Paceline's waits, and the bytes for each weight.
+# Each worker leaves a line for each step: the step, a checksum of the weights, the loss, Paceline's waits, and the
+# bytes for each weight.
 SCRIPT = """
 import json, zlib
 import sim_device, torch, paceline
@@ -63,8 +67,13 @@ def train(folder, *options, on_cpu=(), is_mixed=False):
 
 
 def assert_trained_as_alone(weights):
-    plain = SCRIPT.format(on_cpu=[0], is_mixed=False).split("    waits, moved")[0].replace("import sim_device,", "import")
-    exec("\n".join(line for line in plain.splitlines() if "sim_device" not in line and "_CHUNK" not in line), alone := {})
+    plain = (
+        SCRIPT.format(on_cpu=[0], is_mixed=False).split("    waits, moved")[0].replace("import sim_device,", "import")
+    )
+    exec(
+        "\n".join(line for line in plain.splitlines() if "sim_device" not in line and "_CHUNK" not in line),
+        alone := {},
+    )
     torch.testing.assert_close(weights, dict(alone["model"].state_dict()))
 
 
@@ -222,15 +231,23 @@ def test_only_messages_cross_and_doctor_finds_a_missing_wait(monkeypatch):
 
 def test_many_tensors_need_few_operators_on_the_device(monkeypatch):
     monkeypatch.setenv("TEST_DEVICE", "sim")
-    subprocess.run([sys.executable, "-m", "pytest", "-p", "sim_device", ROOT / "tests/python/test_bulk.py"], check=True)
+    subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "sim_device", ROOT / "tests/python/test_bulk.py"], check=True
+    )
 
 
 def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
-    (tmp_path / "sitecustomize.py").write_text((ROOT / "tests/e2e/quick_start/sitecustomize.py").read_text() + "import sim_device")
+    (tmp_path / "sitecustomize.py").write_text(
+        (ROOT / "tests/e2e/quick_start/sitecustomize.py").read_text() + "import sim_device"
+    )
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     done = paceline("doctor", env={"PACELINE_PYTHON": sys.executable})
     print(done.out)
-    assert done.code == 0 and "trainings on sim pass" in done.out and done.out.count("usual copies right, blocking copies right") == 2, done
+    assert (
+        done.code == 0
+        and "trainings on sim pass" in done.out
+        and done.out.count("usual copies right, blocking copies right") == 2
+    ), done
 
 
 TRAINER = """
@@ -251,7 +268,9 @@ torch.save([loss, [parameter.detach().cpu() for parameter in trainer.model.param
 
 def test_a_trainer_gives_the_weights_of_one_process(tmp_path, monkeypatch):
     monkeypatch.setenv("ACCELERATE_TORCH_DEVICE", "sim")
-    _, summary, _ = run(tmp_path, TRAINER, "-n", 2, *FORCE_SHARING, "--exact", "--step-floor-ms", "600,600", *NO_TAKEOVER)
+    _, summary, _ = run(
+        tmp_path, TRAINER, "-n", 2, *FORCE_SHARING, "--exact", "--step-floor-ms", "600,600", *NO_TAKEOVER
+    )
     shared = torch.load(tmp_path / "result")
     subprocess.run([sys.executable, "train.py"], cwd=tmp_path, check=True)
     assert summary["exact"] and all(summary["steps"])

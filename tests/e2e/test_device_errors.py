@@ -30,13 +30,18 @@ pytestmark = [pytest.mark.full, pytest.mark.parametrize("engine", ENGINES)]
 
 def run(folder, engine, fails):
     (folder / "train.py").write_text(SCRIPT)
-    return run_script("train.py", fails, options=["-np", 2, "--set", "cluster.restarts=0", *ENGINES[engine]], cwd=folder)
+    return run_script(
+        "train.py", fails, options=["-np", 2, "--set", "cluster.restarts=0", *ENGINES[engine]], cwd=folder
+    )
 
 
 def test_the_other_worker_ends_the_training_if_the_main_card_fails(tmp_path, engine):
     done = run(tmp_path, engine, "epoch >= 1 and paceline.rank() == 0")
     assert done.returncode == 0, done.stderr
-    assert "its device has failed: CUDA error: uncorrectable ECC" in done.stderr and "--split-batches off" not in done.stderr
+    assert (
+        "its device has failed: CUDA error: uncorrectable ECC" in done.stderr
+        and "--split-batches off" not in done.stderr
+    )
     assert "the frozen tensor base is not quite the same" in done.stderr
     if engine == "lockstep":
         weights = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors")["weight"]

@@ -13,10 +13,15 @@ from conftest import BIN, ENDLESS, HELD, processes_of, wait_for
 
 @pytest.mark.parametrize(
     "number, code",
-    [(signal.SIGINT, 130), *(pytest.param(number, 143, marks=pytest.mark.full) for number in (signal.SIGHUP, signal.SIGUSR1))],
+    [
+        (signal.SIGINT, 130),
+        *(pytest.param(number, 143, marks=pytest.mark.full) for number in (signal.SIGHUP, signal.SIGUSR1)),
+    ],
 )
 def test_a_signal_to_all_processes_ends_the_run_with_its_model(train, number, code):
-    """Ctrl+C, a service manager's SIGTERM, a closing terminal and a scheduler's warning reach every process of the run."""
+    """Ctrl+C, a service manager's SIGTERM, a closing terminal and a scheduler's warning reach every process of the
+    run.
+    """
     run = train("bsp", **ENDLESS)
     run.wait_for_pushes(10)
     os.killpg(run.process.pid, number)
@@ -111,7 +116,10 @@ def test_helpers_of_a_worker_end_with_the_run(train, tmp_path):
     program.chmod(0o755)
     run = train("bsp", **ENDLESS, model__program=program)
     run.wait_for_pushes(10)
-    wait_for("7 processes of the run, and a helper of each worker and the evaluator", lambda: len(processes_of(run.folder())) == 11)
+    wait_for(
+        "7 processes of the run, and a helper of each worker and the evaluator",
+        lambda: len(processes_of(run.folder())) == 11,
+    )
     run.process.kill()
     run.process.wait()
     wait_for("all processes to be gone", lambda: not run.left_over())

@@ -1,4 +1,7 @@
-"""The scripts in examples/, on two workers, with little data. The models are so small that by default one worker would train alone."""
+"""The scripts in examples/, on two workers, with little data.
+
+The models are so small that by default one worker would train alone.
+"""
 
 import json
 
@@ -21,7 +24,13 @@ def run(folder, name, *words, options):
     [
         ("gan.py", ["--epochs", 2], FORCE_SHARING, 200, "gan.pt"),
         ("small_gpt.py", ["--steps", 20], FORCE_SHARING, 20, "small_gpt.pt"),
-        ("from_accelerate.py", ["--epochs", 1, "--samples", 640], FORCE_SHARING, 20, "from_accelerate/model.safetensors"),
+        (
+            "from_accelerate.py",
+            ["--epochs", 1, "--samples", 640],
+            FORCE_SHARING,
+            20,
+            "from_accelerate/model.safetensors",
+        ),
         ("with_lightning.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 564, "with_lightning.ckpt"),
         ("lora.py", ["--epochs", 2, "--samples", 160], ["--sync", "bsp"], 20, "lora/adapter_model.safetensors"),
     ],
@@ -35,5 +44,13 @@ def test_an_example_makes_each_step_once_and_saves(tmp_path, name, words, option
 
 def test_a_script_goes_on_from_its_own_checkpoint(tmp_path):
     run(tmp_path, "fashion_mnist.py", "--epochs", "1", options=[])
-    done = run(tmp_path, "fashion_mnist.py", "--epochs", "2", "--resume", "fashion_mnist.pt", options=["--sync", "elastic_bsp"])
+    done = run(
+        tmp_path,
+        "fashion_mnist.py",
+        "--epochs",
+        "2",
+        "--resume",
+        "fashion_mnist.pt",
+        options=["--sync", "elastic_bsp"],
+    )
     assert "epoch 2: 8" in done.stdout and "epoch 1:" not in done.stdout

@@ -36,14 +36,19 @@ def test_a_killed_worker_is_started_again_and_one_that_is_told_to_leave_is_not(t
     wait_for("the screen to say so", lambda: "worker 1 " in run.errors())
     if number == signal.SIGKILL:
         pushed = len(run.decisions())
-        wait_for("its next push", lambda: any(d["event"] == "pushed" and d["push"][0] == 1 for d in run.decisions()[pushed:]))
+        wait_for(
+            "its next push",
+            lambda: any(d["event"] == "pushed" and d["push"][0] == 1 for d in run.decisions()[pushed:]),
+        )
     send(run)
     assert run.end() == 130
     assert len(run.summary()["failures"]) == int(number == signal.SIGKILL), run.errors()
     assert run.summary()["leases_lost"] == int(number == signal.SIGKILL)
 
 
-@pytest.mark.parametrize("role, sentence", [("coordinator", "another one takes over"), ("server", "goes on from the newest model")])
+@pytest.mark.parametrize(
+    "role, sentence", [("coordinator", "another one takes over"), ("server", "goes on from the newest model")]
+)
 def test_a_death_changes_no_bit(train, role, sentence):
     whole = train("bsp", **QUICK, optimizer__momentum=0.9).finish()
     run = train("bsp", **HELD, optimizer__momentum=0.9)

@@ -6,7 +6,8 @@ import pytest
 import safetensors.torch
 from conftest import FORCE_SHARING, NO_TAKEOVER, processes_of, run_script
 
-# Each sample has a weight of its own, which counts how often the sample was trained. One process hangs, where no signal reaches it.
+# Each sample has a weight of its own, which counts how often the sample was trained. One process hangs, where no
+# signal reaches it.
 SCRIPT = """
 import pathlib, signal, sys, threading
 import torch
@@ -42,14 +43,20 @@ ALONE = ["-np", 1]
     "options, hung_rank, loader_processes",
     [
         pytest.param(ALONE, 0, 1, id="alone"),
-        pytest.param(["-np", 2, "--split-batches", "on", *FORCE_SHARING, *NO_TAKEOVER], 1, 0, id="exact", marks=pytest.mark.full),
+        pytest.param(
+            ["-np", 2, "--split-batches", "on", *FORCE_SHARING, *NO_TAKEOVER], 1, 0, id="exact", marks=pytest.mark.full
+        ),
         pytest.param(["-np", 1, "--sync", "bsp"], 0, 0, id="servers", marks=pytest.mark.full),
     ],
 )
-def test_a_hung_worker_is_named_and_restarted_and_each_sample_counts_once(tmp_path, options, hung_rank, loader_processes):
+def test_a_hung_worker_is_named_and_restarted_and_each_sample_counts_once(
+    tmp_path, options, hung_rank, loader_processes
+):
     script = tmp_path / "train.py"
     script.write_text(SCRIPT)
-    done = run_script(script, hung_rank, loader_processes, options=[*options, "--set", "cluster.hang_after=3"], cwd=tmp_path)
+    done = run_script(
+        script, hung_rank, loader_processes, options=[*options, "--set", "cluster.hang_after=3"], cwd=tmp_path
+    )
     assert done.returncode == 0, done.stderr
     assert "hangs: its loader has given no batch" in done.stderr
     run = tmp_path / "runs/latest"

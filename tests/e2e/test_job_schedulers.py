@@ -122,7 +122,9 @@ def test_open_mpi(tmp_path):
         timeout=600,
     )
     check(done, 3)
-    assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["collective_exchanges"] == 0, "Gloo is not encrypted"
+    assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["collective_exchanges"] == 0, (
+        "Gloo is not encrypted"
+    )
 
 
 @pytest.mark.full
@@ -132,9 +134,14 @@ def test_train_under_open_mpi_stops_and_resumes_its_job(tmp_path):
     (tmp_path / "hold").write_text("5")
     with subprocess.Popen(train, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as first:
         decisions = tmp_path / "mine/latest/decisions.jsonl"
-        wait_for("some steps", lambda: first.poll() or (decisions.exists() and decisions.read_text().count("pushed") > 4))
+        wait_for(
+            "some steps", lambda: first.poll() or (decisions.exists() and decisions.read_text().count("pushed") > 4)
+        )
         first.terminate()
-        assert f"--data '{tmp_path}/my data' -- {tmp_path}/./worker 'an argument'" in first.communicate(timeout=DEADLINE)[1]
+        assert (
+            f"--data '{tmp_path}/my data' -- {tmp_path}/./worker 'an argument'"
+            in first.communicate(timeout=DEADLINE)[1]
+        )
     (tmp_path / "hold").unlink()
     mpirun = ["mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "3"]
     done = subprocess.run([*mpirun, *train], cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
@@ -165,13 +172,17 @@ def test_torchrun(tmp_path):
     ids=["contradict each other", "of an unknown mpirun"],
 )
 def test_variables_that_would_give_a_world_of_one_are_refused(tmp_path, variables, sentence):
-    done = subprocess.run(paceline(tmp_path, 1), cwd=tmp_path, env=environment(**variables), capture_output=True, text=True, timeout=600)
+    done = subprocess.run(
+        paceline(tmp_path, 1), cwd=tmp_path, env=environment(**variables), capture_output=True, text=True, timeout=600
+    )
     assert done.returncode == 2
     assert sentence in done.stderr
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("launcher", [{}, {"TORCHELASTIC_RUN_ID": "a", "RANK": "0", "WORLD_SIZE": "1", "ROLE_NAME": "default"}])
+@pytest.mark.parametrize(
+    "launcher", [{}, {"TORCHELASTIC_RUN_ID": "a", "RANK": "0", "WORLD_SIZE": "1", "ROLE_NAME": "default"}]
+)
 def test_a_script_misses_only_the_variables_of_its_launcher(tmp_path, launcher):
     own = {"GROUP_SIZE": "16", "ROLE_ARN": "arn", "PMI_THRESHOLD": "2", "RANK": "8", "ROLE_NAME": "teacher"}
     (tmp_path / "names.py").write_text("import os; print(*os.environ)")
@@ -196,7 +207,9 @@ def slurm(tmp_path):
         sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
         ports = [listener.getsockname()[1] for listener in sockets]
     host = socket.gethostname().split(".")[0]
-    nodes = "\n".join(f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 State=UNKNOWN" for i in (1, 2, 3))
+    nodes = "\n".join(
+        f"NodeName=n{i} NodeHostname={host} NodeAddr=127.0.0.1 Port={ports[i]} CPUs=4 State=UNKNOWN" for i in (1, 2, 3)
+    )
     (folder / "slurm.conf").write_text(SLURM.format(host=host, folder=folder, ports=ports, nodes=nodes))
     its = environment(SLURM_CONF=str(folder / "slurm.conf"))
     commands = [["slurmctld", "-D"], *(["slurmd", "-D", "-N", f"n{i}"] for i in (1, 2, 3))]
@@ -210,7 +223,11 @@ def slurm(tmp_path):
         for name, *rest in commands
     ]
     wait_for(
-        "the nodes", lambda: subprocess.run(["sinfo", "-h", "-o", "%T %D"], env=its, capture_output=True, text=True).stdout == "idle 3\n"
+        "the nodes",
+        lambda: (
+            subprocess.run(["sinfo", "-h", "-o", "%T %D"], env=its, capture_output=True, text=True).stdout
+            == "idle 3\n"
+        ),
     )
     yield its
     for daemon in daemons:
@@ -223,13 +240,26 @@ def slurm(tmp_path):
 def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
     def ask(*command):
         variables = slurm | {"PATH": f"{BIN}:{slurm['PATH']}"}
-        return subprocess.run(command, cwd=tmp_path, env=variables, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+        return subprocess.run(
+            command, cwd=tmp_path, env=variables, check=True, stdout=subprocess.PIPE, text=True
+        ).stdout.strip()
 
     def state():
         return ask("squeue", "-h", "--states=all", "-o", "%T")
 
     (tmp_path / "train.py").write_text(jobs.SCRIPT)
-    job = ask("sbatch", "--parsable", "-N2", "-n3", "-c2", "-o", "log", ROOT / "examples/slurm.sbatch", *jobs.OPTIONS, "train.py")
+    job = ask(
+        "sbatch",
+        "--parsable",
+        "-N2",
+        "-n3",
+        "-c2",
+        "-o",
+        "log",
+        ROOT / "examples/slurm.sbatch",
+        *jobs.OPTIONS,
+        "train.py",
+    )
     try:
         jobs.wait_for_epochs(tmp_path)
         ask("scontrol", "requeue", job)
@@ -296,7 +326,19 @@ def test_a_task_of_slurm_knows_its_job_and_its_gpus(tmp_path):
 @pytest.mark.full
 def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path):
     (tmp_path / "train.py").write_text(FREEZES + ONE_STEP)
-    command = [BIN / "paceline", "run", "-np", "1", "--resume", "auto", "--job", "a", "--set", "cluster.lost_after=4", "train.py"]
+    command = [
+        BIN / "paceline",
+        "run",
+        "-np",
+        "1",
+        "--resume",
+        "auto",
+        "--job",
+        "a",
+        "--set",
+        "cluster.lost_after=4",
+        "train.py",
+    ]
     with subprocess.Popen(command, cwd=tmp_path, env=environment(AGE="old"), stdout=subprocess.PIPE) as old:
         host = int(old.stdout.readline())
         os.kill(host, signal.SIGSTOP)
@@ -314,7 +356,12 @@ def test_a_frozen_run_ends_without_saving_once_the_job_has_a_newer_one(tmp_path)
 def test_the_token_avoids_the_store_of_torchrun(tmp_path, way):
     """Two machines, with torchrun's variables and its store."""
     store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
-    variables = {"TORCHELASTIC_RUN_ID": "none", "WORLD_SIZE": "2", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(store.port)}
+    variables = {
+        "TORCHELASTIC_RUN_ID": "none",
+        "WORLD_SIZE": "2",
+        "MASTER_ADDR": "127.0.0.1",
+        "MASTER_PORT": str(store.port),
+    }
     if way == "PACELINE_JOIN":
         with socket.create_server(("127.0.0.1", 0)) as free:
             variables[way] = f"127.0.0.1:{free.getsockname()[1]}/{'5' * 32}"
@@ -337,23 +384,35 @@ def test_the_token_avoids_the_store_of_torchrun(tmp_path, way):
         assert (process.returncode, "token goes through torchrun's store" in errors) == (0, False), errors
         assert "torchrun now waits for its other nodes" in errors
     assert store.get("paceline").endswith(b"6" * 32)
-    assert {path.name for path in tmp_path.glob("*/runs/.rendezvous-*/*")} == (set() if way == "PACELINE_JOIN" else {".gitignore"})
+    assert {path.name for path in tmp_path.glob("*/runs/.rendezvous-*/*")} == (
+        set() if way == "PACELINE_JOIN" else {".gitignore"}
+    )
 
 
 @pytest.mark.full
 def test_a_resumed_job_takes_the_newest_checkpoint_of_its_nodes_or_names_that_node(tmp_path):
     """The nodes share no folder. The first one is lost, and the second one trains on and saves."""
     store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
-    variables = {"TORCHELASTIC_RUN_ID": "none", "WORLD_SIZE": "2", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(store.port)}
+    variables = {
+        "TORCHELASTIC_RUN_ID": "none",
+        "WORLD_SIZE": "2",
+        "MASTER_ADDR": "127.0.0.1",
+        "MASTER_PORT": str(store.port),
+    }
     nodes, script = [tmp_path / "0", tmp_path / "1"], tmp_path / "train.py"
     script.write_text(jobs.SCRIPT)
     for node in nodes:
         node.mkdir()
 
     def start_job(*options):
-        return [start_script(script, options=options, cwd=node, RANK=node.name, PYTHONPATH=jobs.PATH, **variables) for node in nodes]
+        return [
+            start_script(script, options=options, cwd=node, RANK=node.name, PYTHONPATH=jobs.PATH, **variables)
+            for node in nodes
+        ]
 
-    first, second = start_job(*jobs.OPTIONS, "--split-batches=on", "--set=cluster.lost_after=6", "--set=run.checkpoint_every_samples=8")
+    first, second = start_job(
+        *jobs.OPTIONS, "--split-batches=on", "--set=cluster.lost_after=6", "--set=run.checkpoint_every_samples=8"
+    )
     jobs.wait_for_epochs(tmp_path)
     wait_for("a checkpoint", lambda: any(nodes[0].glob("runs/latest/checkpoints/*.json")))
     first.kill()

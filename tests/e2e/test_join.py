@@ -51,7 +51,10 @@ def right(parameters):
 
 def wait_for_batches(run, ranks, count=50):
     before = {rank: len(run.trained(rank)) for rank in ranks}
-    run.wait_for(f"batches of the workers {ranks}", lambda: all(len(run.trained(rank)) >= before[rank] + count for rank in ranks))
+    run.wait_for(
+        f"batches of the workers {ranks}",
+        lambda: all(len(run.trained(rank)) >= before[rank] + count for rank in ranks),
+    )
 
 
 # ---- scripts ----
@@ -167,10 +170,14 @@ def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
 @pytest.mark.full
 def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
     hosts.limit(1, megabits=4)
-    large = SCRIPT.replace("optimizer = torch", "model.large = torch.nn.Parameter(torch.zeros(1_100_000))\noptimizer = torch")
+    large = SCRIPT.replace(
+        "optimizer = torch", "model.large = torch.nn.Parameter(torch.zeros(1_100_000))\noptimizer = torch"
+    )
     run = OpenRun(hosts, tmp_path, *POLICY, script=large, floor=20)
     run.join(1)
-    said = run.wait_for("a warning", lambda: re.search(r"carries about ([\d.]+) Mbit a second, so the model of 4 MB", run.errors(1)))
+    said = run.wait_for(
+        "a warning", lambda: re.search(r"carries about ([\d.]+) Mbit a second, so the model of 4 MB", run.errors(1))
+    )
     assert 0 < float(said[1]) < 5
 
 
@@ -207,7 +214,15 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
 def test_a_coded_run_outlasts_a_frozen_host_a_dead_master_and_a_master_that_leaves(hosts, tmp_path):
     """The run has only its early checkpoints."""
     settings = ["optimizer.name=adam", "optimizer.lr=0.001", "run.checkpoint_every=3600", "cluster.lost_after=60"]
-    run = OpenRun(hosts, tmp_path, "--code", "lowrank(frc:s=1)", "--min-machines", 4, *(f"--set={setting}" for setting in settings))
+    run = OpenRun(
+        hosts,
+        tmp_path,
+        "--code",
+        "lowrank(frc:s=1)",
+        "--min-machines",
+        4,
+        *(f"--set={setting}" for setting in settings),
+    )
     for i in (1, 2, 3):
         run.admit(i)
     run.wait_for("a copy of the checkpoint", lambda: list(run.run_folder(1).glob("checkpoints/*.json")))
@@ -271,7 +286,10 @@ def test_workers_of_another_host_train_a_built_in_model(hosts, tmp_path, options
 @pytest.mark.full
 @pytest.mark.parametrize("hosts", [5], indirect=True)
 def test_only_one_side_of_a_cut_trains_when_a_host_changes_sides(hosts, tmp_path):
-    """The hosts 2, 3 and 4 are most of the five. But the run has gone on with three, and two of these are on the other side."""
+    """The hosts 2, 3 and 4 are most of the five.
+
+    But the run has gone on with three, and two of these are on the other side.
+    """
     run = OpenRun(hosts, tmp_path)
     for i in range(1, 5):
         run.admit(i)
@@ -290,20 +308,26 @@ def test_only_one_side_of_a_cut_trains_when_a_host_changes_sides(hosts, tmp_path
         assert run.status(i)["phase"] == "waiting"
         assert not (run.run_folder(i) / "logs/coordinator-0.log").exists()
     hosts.heal()
-    run.wait_for_steps(0, range(5))  # The leader must have all hosts back, because it does not wait for a lost host at the end.
+    # The leader must have all hosts back, because it does not wait for a lost host at the end.
+    run.wait_for_steps(0, range(5))
     run.ask(0, "stop")
     assert run.exit_codes(0, 1, 2, 3, 4) == [143, 0, 0, 0, 0]
 
 
 @pytest.mark.full
 def test_the_run_takes_the_checkpoint_of_a_host_that_has_rebooted(hosts, tmp_path):
-    """Only host 0 has trained, because the other scripts start slowly. The other hosts cannot write checkpoints, so they have no copy."""
+    """Only host 0 has trained, because the other scripts start slowly.
+
+    The other hosts cannot write checkpoints, so they have no copy.
+    """
     slow = """
 import pathlib, sys, time
 while pathlib.Path.cwd().name != "0" and not pathlib.Path(sys.argv[1], "started").exists():
     time.sleep(0.1)
 """
-    run = OpenRun(hosts, tmp_path, "--set", "run.checkpoint_every=1", "--set", "cluster.rejoin_timeout=600", script=slow + SCRIPT)
+    run = OpenRun(
+        hosts, tmp_path, "--set", "run.checkpoint_every=1", "--set", "cluster.rejoin_timeout=600", script=slow + SCRIPT
+    )
     for i in (1, 2):
         run.admit(i)
         run.wait_for("its folder", (run.run_folder(i) / "processes.json").exists)
@@ -311,7 +335,9 @@ while pathlib.Path.cwd().name != "0" and not pathlib.Path(sys.argv[1], "started"
         (run.run_folder(i) / "checkpoints").touch()
 
     def checkpoints():
-        return {int(path.stem.removeprefix("update-")) for path in run.run_folder(0).glob("checkpoints/update-*[0-9].json")}
+        return {
+            int(path.stem.removeprefix("update-")) for path in run.run_folder(0).glob("checkpoints/update-*[0-9].json")
+        }
 
     first = max(run.wait_for("a checkpoint", checkpoints))
     run.wait_for("the other hosts to hear of it", lambda: (run.status(1).get("step") or 0) > first + 100)
@@ -321,7 +347,9 @@ while pathlib.Path.cwd().name != "0" and not pathlib.Path(sys.argv[1], "started"
     leader = run.wait_for("the wait", lambda: [i for i in (1, 2) if "which has a checkpoint" in run.errors(i)])[0]
     hosts.plug(0, "up")
     run.join(0, key=run.key.replace(hosts.address(0), hosts.address(leader)))
-    assert run.wait_for("the step back", lambda: re.search(r"goes back to step (\d+) and drops", run.errors(leader)))[1] == str(newest)
+    assert run.wait_for("the step back", lambda: re.search(r"goes back to step (\d+) and drops", run.errors(leader)))[
+        1
+    ] == str(newest)
     run.wait_for("training", lambda: (run.status(leader).get("step") or 0) > newest + 10)
     assert len(run.machines(leader)) == 3
 

@@ -1,4 +1,6 @@
-"""A run starts the way people start things: as a module, a command, a shell script or a function, and on machines at once."""
+"""A run starts the way people start things: as a module, a command, a shell script or a function, and on machines at
+once.
+"""
 
 import contextlib
 import json
@@ -65,7 +67,9 @@ def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_st
     with socket.create_server(("127.0.0.1", 0)) as forwarder:
         port = forwarder.getsockname()[1]
         variables = {"PACELINE_JOIN": f"127.0.0.1:{port}/{TOKEN}", "PYTHONPATH": str(package.parent)}
-        other = start_script("package.train", tmp_path, 1, command="join", options=["-m"], cwd=tmp_path / "other", **variables)
+        other = start_script(
+            "package.train", tmp_path, 1, command="join", options=["-m"], cwd=tmp_path / "other", **variables
+        )
         forwarder.accept()[0].close()  # The port is open, and the run is not there.
         read_until(other, "s for the run to begin")
     other.send_signal(signal.SIGSTOP)
@@ -109,10 +113,20 @@ def test_a_console_script_whose_machines_do_not_come_trains_nothing(tmp_path):
         (["run", "no-such-command"], {}, "no such command in PATH"),
         (["run", "--no-python", "train.sh"], {}, "chmod +x train.sh"),
         (["run", "--min-machines", "2", "train.sh"], {}, "add --open"),
-        (["join", f"127.0.0.1:1/{TOKEN}", "--set", "cluster.join_timeout=0.1", "train.sh"], {}, "s for the run: nobody listens"),
+        (
+            ["join", f"127.0.0.1:1/{TOKEN}", "--set", "cluster.join_timeout=0.1", "train.sh"],
+            {},
+            "s for the run: nobody listens",
+        ),
         (
             ["run", "train.sh"],
-            {"TORCHELASTIC_RUN_ID": "a", "RANK": "0", "WORLD_SIZE": "2", "MASTER_ADDR": "master.invalid", "MASTER_PORT": "1"},
+            {
+                "TORCHELASTIC_RUN_ID": "a",
+                "RANK": "0",
+                "WORLD_SIZE": "2",
+                "MASTER_ADDR": "master.invalid",
+                "MASTER_PORT": "1",
+            },
             '"master.invalid", cannot be resolved',
         ),
     ],

@@ -116,12 +116,24 @@ for epoch in paceline.epochs(int(sys.argv[1])):
 @pytest.mark.parametrize("workers, epochs", [(2, 10**6), (1, 1)], ids=["while training", "in the last step"])
 def test_a_run_that_diverges_stops_and_keeps_a_finite_model(tmp_path, workers, epochs):
     (tmp_path / "train.py").write_text(DIVERGES)
-    options = ["-np", workers, "--split-batches", "on", *FORCE_SHARING, "--set", "run.checkpoint_every_samples=1", *NO_TAKEOVER]
+    options = [
+        "-np",
+        workers,
+        "--split-batches",
+        "on",
+        *FORCE_SHARING,
+        "--set",
+        "run.checkpoint_every_samples=1",
+        *NO_TAKEOVER,
+    ]
     done = run_script("train.py", epochs, options=options, cwd=tmp_path)
     assert done.returncode == 4 and "training has diverged: 'weight' is NaN" in done.stderr, done.stderr
     assert not json.loads((tmp_path / "runs/latest/summary.json").read_text())["exact"]
     assert ("--split-batches off" in done.stderr) == (workers > 1)
-    saved = {path.stem: safetensors.torch.load_file(path) for path in (tmp_path / "runs/latest/checkpoints").glob("*.safetensors")}
+    saved = {
+        path.stem: safetensors.torch.load_file(path)
+        for path in (tmp_path / "runs/latest/checkpoints").glob("*.safetensors")
+    }
     models = [state for state in saved.values() if "weight" in state]
     assert "final" not in saved and all(model["weight"].isfinite().all() for model in models)
     assert models or workers == 1  # One worker may make all its steps in one round.
@@ -155,7 +167,9 @@ if paceline.is_main():
 
 
 @pytest.mark.parametrize(
-    "way, first_alert", [(FORCE_SHARING, "drift"), pytest.param(["--merge"], "outlier", marks=pytest.mark.full)], ids=["exact", "merge"]
+    "way, first_alert",
+    [(FORCE_SHARING, "drift"), pytest.param(["--merge"], "outlier", marks=pytest.mark.full)],
+    ids=["exact", "merge"],
 )
 def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, way, first_alert):
     (tmp_path / "train.py").write_text(GARBAGE)

@@ -34,7 +34,8 @@ if paceline.is_main():
 """
 
 
-# Under a policy the steps see other models than alone. So the model stays as it is there, and each batch has its own loss.
+# Under a policy the steps see other models than alone. So the model stays as it is there, and each batch has its own
+# loss.
 @pytest.mark.parametrize(
     "options, rate",
     [
@@ -44,7 +45,9 @@ if paceline.is_main():
 )
 def test_the_loss_of_a_run_is_that_of_the_script_alone(tmp_path, options, rate):
     (tmp_path / "train.py").write_text(SCRIPT.replace("RATE", str(rate)))
-    done = run_script("train.py", options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", "30,70", *options], cwd=tmp_path)
+    done = run_script(
+        "train.py", options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", "30,70", *options], cwd=tmp_path
+    )
     assert done.returncode == 0, done.stderr
     history = json.loads((tmp_path / "runs/latest/history.json").read_text())
     curves, status = history["curves"], history["status"]

@@ -94,21 +94,32 @@ def open_page(browser, address, **options):
     errors = []
     page.on("console", lambda message: errors.append(message.text) if message.type == "error" else None)
     page.on("pageerror", lambda error: errors.append(error.stack))
-    page.on("request", lambda request: None if request.url.startswith(address[: address.rindex("/")]) else errors.append(request.url))
+    page.on(
+        "request",
+        lambda request: None if request.url.startswith(address[: address.rindex("/")]) else errors.append(request.url),
+    )
     page.goto(address)
     return page, errors
 
 
 def loss_points(page):
-    return int(re.match(r"loss: (\d+)", page.locator('[data-metric="loss"] .plot[aria-label]').get_attribute("aria-label"))[1])
+    return int(
+        re.match(r"loss: (\d+)", page.locator('[data-metric="loss"] .plot[aria-label]').get_attribute("aria-label"))[1]
+    )
 
 
 def shows_hostile_names_as_text(page):
-    return HOSTILE in page.inner_text("#machines") and HOSTILE in page.inner_text("#curves") and page.locator("img").count() == 0
+    return (
+        HOSTILE in page.inner_text("#machines")
+        and HOSTILE in page.inner_text("#curves")
+        and page.locator("img").count() == 0
+    )
 
 
 def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browser, run):
-    address = wait_for("the page's address", lambda: re.search(r"(http://\S+=).+\n", (tmp_path / "output").read_text()))[1]
+    address = wait_for(
+        "the page's address", lambda: re.search(r"(http://\S+=).+\n", (tmp_path / "output").read_text())
+    )[1]
     page, errors = open_page(browser, address + (tmp_path / "runs/latest/action-token").read_text())
     first = loss_points(page)
     wait_for("a longer curve", lambda: loss_points(page) > first + 3)
@@ -132,7 +143,9 @@ def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browse
     assert loss_points(page) > first, "the page keeps its curves after the server has gone"
 
     report = (tmp_path / "runs/latest/report.html").resolve().as_uri()
-    page, errors = open_page(browser, report, offline=True, color_scheme="dark", viewport={"width": 390, "height": 800})
+    page, errors = open_page(
+        browser, report, offline=True, color_scheme="dark", viewport={"width": 390, "height": 800}
+    )
     assert page.inner_text("h1") == "Stopped" and loss_points(page) > first
     assert shows_hostile_names_as_text(page) and not page.is_visible("#stop")
     assert page.evaluate("document.documentElement.scrollWidth") == 390
@@ -149,4 +162,6 @@ def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browse
     summary.write_text(json.dumps(json.loads(summary.read_text()) | resumed))
     subprocess.run([PACELINE, "report", "latest"], cwd=tmp_path, check=True, timeout=DEADLINE)
     page, _ = open_page(browser, (tmp_path / "report.html").as_uri())
-    assert page.inner_text(".figure:has-text('samples per second') .value") == "150", "the earlier run's samples do not count"
+    assert page.inner_text(".figure:has-text('samples per second') .value") == "150", (
+        "the earlier run's samples do not count"
+    )

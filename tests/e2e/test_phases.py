@@ -6,7 +6,8 @@ import pytest
 from conftest import FORCE_SHARING, run_script
 from test_split_batches import run
 
-# Two trials share a loader. The first has a lazy layer, unfreezes a layer between two epochs, and adds one inside a step.
+# Two trials share a loader. The first has a lazy layer, unfreezes a layer between two epochs, and adds one inside a
+# step.
 SCRIPT = """
 import os
 import torch
@@ -44,8 +45,11 @@ def is_as_alone(folder, weights):
 
 @pytest.mark.full
 def test_both_workers_train_all_phases_and_a_later_training_cannot_be_resumed(tmp_path):
-    # Without a floor, a step is shorter than a busy host's delays. A worker may then seem too slow for any part, and sit out.
-    _, summary, weights = run(tmp_path, "TRIALS = 2" + SCRIPT, *OPTIONS, "--step-floor-ms", 150, "--set", "sync.take_over=false")
+    # Without a floor, a step is shorter than a busy host's delays. A worker may then seem too slow for any part, and
+    # sit out.
+    _, summary, weights = run(
+        tmp_path, "TRIALS = 2" + SCRIPT, *OPTIONS, "--step-floor-ms", 150, "--set", "sync.take_over=false"
+    )
     assert is_as_alone(tmp_path, weights) and summary["verdict"] in ("same", "similar")
     assert summary["batches"] == 80 and min(summary["steps"]) > 40 and not summary["failures"]
     again = run_script("train.py", options=["-n", 1, "--resume", "latest"], cwd=tmp_path)

@@ -67,14 +67,22 @@ def test_four_workers_give_the_bits_of_one_thread(train, data):
     ).finish()
     assert summary["steps"] == [50, 50, 50, 50]
     serial = subprocess.run(
-        [BIN / "train_serial", "mlp", "3", "0.1", "0.9", "1600", "4", "8", "0.05"], capture_output=True, text=True, check=True
+        [BIN / "train_serial", "mlp", "3", "0.1", "0.9", "1600", "4", "8", "0.05"],
+        capture_output=True,
+        text=True,
+        check=True,
     )
     assert summary["param_sha256"][:16] == serial.stdout.split()[-1]
 
 
 @pytest.mark.full
 def test_bsp_gives_the_same_bits_live_and_simulated(train):
-    settings = {"train__samples": 960, "model__name": "lenet", "optimizer__momentum": 0.5, "optimizer__schedule": '{name="cosine"}'}
+    settings = {
+        "train__samples": 960,
+        "model__name": "lenet",
+        "optimizer__momentum": 0.5,
+        "optimizer__schedule": '{name="cosine"}',
+    }
     unequal = {"cluster__step_floor_ms": "[1, 2, 20]"}
     run = train("bsp", **settings)
     first = run.finish()

@@ -1,4 +1,7 @@
-"""Under `--sync bsp` the workers divide each batch, and make the steps of one machine. Other policies learn about as much."""
+"""Under `--sync bsp` the workers divide each batch, and make the steps of one machine.
+
+Other policies learn about as much.
+"""
 
 import re
 import runpy
@@ -53,8 +56,12 @@ def error_of(weights, folder):
         pytest.param(False, 5, False, "clip_grad_value_", id="micro-batches", marks=pytest.mark.full),
     ],
 )
-def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(tmp_path, masks, accumulation, depends_on_iteration_count, clip):
-    script = SCRIPT.format(masks=masks, accumulation=accumulation, depends_on_iteration_count=depends_on_iteration_count, clip=clip)
+def test_bsp_has_the_weights_of_one_machine_although_a_worker_is_killed(
+    tmp_path, masks, accumulation, depends_on_iteration_count, clip
+):
+    script = SCRIPT.format(
+        masks=masks, accumulation=accumulation, depends_on_iteration_count=depends_on_iteration_count, clip=clip
+    )
     _, summary, weights = run(tmp_path, script, "-n", 3, "--step-floor-ms", 200, engine=["--sync", "bsp"])
     assert error_of(weights, tmp_path) < 1e-4
     assert (summary["verdict"], summary["batches"]) == ("unchecked", 3 * -(-13 // accumulation))
@@ -153,12 +160,15 @@ for epoch in range(2):
 @pytest.mark.full
 def test_a_run_stops_at_a_change_of_the_weights_and_keeps_its_training(tmp_path):
     (tmp_path / "train.py").write_text(PRUNING)
-    done = run_script("train.py", options=["-n", 2, "--sync", "elastic_bsp", "--set", "cluster.servers=2"], cwd=tmp_path)
+    done = run_script(
+        "train.py", options=["-n", 2, "--sync", "elastic_bsp", "--set", "cluster.servers=2"], cwd=tmp_path
+    )
     assert done.returncode != 0 and "has changed the parameter bias" in done.stderr, done.stderr
     assert list(tmp_path.glob("runs/latest/checkpoints/*.safetensors"))
 
 
-# Weight i counts the steps on sample i. Each script prints the steps of its evaluations, and saves after the same steps.
+# Weight i counts the steps on sample i. Each script prints the steps of its evaluations, and saves after the same
+# steps.
 WHOLE_STEPS = {
     "transformers": """
 import torch
@@ -199,7 +209,9 @@ print(*validated)
 @pytest.mark.parametrize("framework", WHOLE_STEPS)
 def test_each_whole_batch_is_one_step_of_the_framework(tmp_path, framework):
     """Under ssp:0, two workers take turns however busy the machine is. The second one usually makes the last step."""
-    words, summary, weights = run(tmp_path, WHOLE_STEPS[framework], "-n", 2, "--step-floor-ms", "0,100", engine=["--sync", "ssp:0"])
+    words, summary, weights = run(
+        tmp_path, WHOLE_STEPS[framework], "-n", 2, "--step-floor-ms", "0,100", engine=["--sync", "ssp:0"]
+    )
     counts = weights["weight"][weights["weight"] != 0]
     assert len(counts) == 40 and counts.median() == pytest.approx(-1, abs=1e-5) and min(summary["steps"]) > 10
     saved = sorted(int(re.sub(r"\D", "", path.name)) for path in (tmp_path / "out").iterdir())
@@ -226,7 +238,9 @@ if paceline.is_main():
 """
 
 
-@pytest.mark.parametrize("engine", [pytest.param(("--sync", "asp"), marks=pytest.mark.full), ("--code", "uncoded")], ids=["policy", "code"])
+@pytest.mark.parametrize(
+    "engine", [pytest.param(("--sync", "asp"), marks=pytest.mark.full), ("--code", "uncoded")], ids=["policy", "code"]
+)
 def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, monkeypatch, engine):
     _, summary, weights = run(tmp_path, SAVES_EARLY, "-n", 1, "--set", "sync.compression=int4", engine=engine)
     assert torch.equal(torch.load(tmp_path / "own.pt")["weight"], weights["weight"])
@@ -236,7 +250,8 @@ def test_the_main_script_saves_the_exact_weights_of_a_quantized_run(tmp_path, mo
     assert 1e-6 < (weights["weight"] - alone).abs().max() < 1e-2
 
 
-# Without the run's checkpoint, a resume could get back neither the average, nor the scale, nor a scheduler that takes a metric.
+# Without the run's checkpoint, a resume could get back neither the average, nor the scale, nor a scheduler that takes
+# a metric.
 STOPPED = """
 import pathlib, sys, torch, paceline
 

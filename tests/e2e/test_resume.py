@@ -119,13 +119,19 @@ def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     def run(dies):
         resumes = ["-np", 2] if dies else ["-np", 3, "--resume", "latest"]
         done = run_script(tmp_path / "train.py", tmp_path, *["dies"] * dies, options=[*options, *resumes])
-        return done, [list(map(int, line.split())) for path in tmp_path.glob(f"seen-{dies}-*") for line in path.read_text().splitlines()]
+        return done, [
+            list(map(int, line.split()))
+            for path in tmp_path.glob(f"seen-{dies}-*")
+            for line in path.read_text().splitlines()
+        ]
 
     done, _ = run(True)
     assert done.returncode == 4, done.stderr
     done, lines = run(False)
     assert done.returncode == 0, done.stderr
     epochs = [epoch for epoch, *_ in lines]
-    assert epochs.count(0) == 0 and epochs.count(1) <= 1, "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
+    assert epochs.count(0) == 0 and epochs.count(1) <= 1, (
+        "the run goes on in epoch 2 or 3, perhaps after a dummy batch"
+    )
     for epoch in (4, 5):
         assert sorted(i for e, *indices in lines if e == epoch for i in indices) == list(range(640))

@@ -27,7 +27,8 @@ for epoch in paceline.epochs(3):
 
 def run(folder, *words, options=("-np", 2, *FORCE_SHARING, *NO_TAKEOVER)):
     (folder / "train.py").write_text(SCRIPT)
-    done = run_script("train.py", options=list(options), cwd=folder, WORDS=" ".join(words))  # Other arguments would be an edit.
+    # Other arguments would be an edit.
+    done = run_script("train.py", options=list(options), cwd=folder, WORDS=" ".join(words))
     return done, json.loads((folder / "runs/latest/summary.json").read_text())
 
 
@@ -47,6 +48,8 @@ def test_a_resumed_run_keeps_its_verdict_and_ends_with_labelled_lines(tmp_path):
     assert_refusal(done, "train.py:15: paceline.log() got a str")
 
     done, summary = run(tmp_path, options=["--resume", "latest", "-np", 1])
-    assert [line.split()[1] for line in done.stderr.splitlines()[-3:]] == ["training:", "verdict:", "model:"], done.stderr
+    assert [line.split()[1] for line in done.stderr.splitlines()[-3:]] == ["training:", "verdict:", "model:"], (
+        done.stderr
+    )
     assert "saves its own model, use that one" in done.stderr.splitlines()[-1]
     assert summary["verdict"] == "similar" and "paceline.log" not in done.stderr, done.stderr

@@ -46,7 +46,9 @@ if paceline.is_main():
     ],
 )
 def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
-    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", engine=())
+    printed, summary, weights = run(
+        tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", engine=()
+    )
     alone = runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()
     shared, own = (torch.cat([state[name].flatten() for name in alone]) for state in (weights, alone))
     error = ((shared - own).norm() / own.norm()).item()
@@ -76,8 +78,14 @@ for inputs in loader:
 @pytest.mark.parametrize("code", ["lowrank", "lowrank(frc:s=1)"])
 def test_a_layer_whose_rank_grows_travels_plainly_and_the_result_stays_exact(tmp_path, code):
     _, summary, weights = run(tmp_path, HIGH_RANK, "-n", 2, "--code", code, engine=())
-    torch.testing.assert_close(weights, runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict(), rtol=0, atol=1e-6)
-    assert {layer["name"]: layer["rank"] for layer in summary["layers"]} == {"0.weight": 12, "1.weight": None, "3.weight": 12}
+    torch.testing.assert_close(
+        weights, runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict(), rtol=0, atol=1e-6
+    )
+    assert {layer["name"]: layer["rank"] for layer in summary["layers"]} == {
+        "0.weight": 12,
+        "1.weight": None,
+        "3.weight": 12,
+    }
     assert summary["bytes"]["saved"] > 0
 
 
@@ -131,7 +139,9 @@ for epoch in range(2):
 def test_the_servers_decode_the_gradients_of_plain_bsp(tmp_path):
     *_, plain = run(tmp_path, ON_SERVERS, "-n", 4, engine=["--sync", "bsp"])
     for code in ["frc:s=1", "ye_abbe:s=1,d=3", "lowrank(grouped:s=1,d=2)"]:
-        _, summary, coded = run(tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=())
+        _, summary, coded = run(
+            tmp_path, ON_SERVERS, "-n", 4, "--code", code, "--step-floor-ms", "100,0,0,0", engine=()
+        )
         assert summary["batches"] == 16 and summary["servers"] == 2 and summary["code"]
         torch.testing.assert_close(coded, plain, rtol=0, atol=1e-3)
 

@@ -200,7 +200,8 @@ def test_one_worker_under_a_policy_trains_the_model_that_the_script_trains_alone
 def test_a_lost_server_costs_what_was_trained_since_the_cached_model(tmp_path):
     """The first worker has the newest model. The next checkpoint would come after a minute."""
     server = (
-        "next(entry['pid'] for entry in json.load(open(folder / 'runs/latest/processes.json'))['processes'] if entry['role'] == 'server')"
+        "next(entry['pid'] for entry in json.load(open(folder / 'runs/latest/processes.json'))['processes'] if "
+        "entry['role'] == 'server')"
     )
     done, _ = run(
         tmp_path,
@@ -257,7 +258,10 @@ def test_backup_workers_need_others_to_wait_for(tmp_path):
     options = ["-np", 2, "--sync", "backup:2"]
     closed = run_script(tmp_path / "empty.py", options=options, cwd=tmp_path)
     assert closed.returncode == 2 and "none of 2 workers; write 'backup:1' or less" in closed.stderr
-    assert "did not train" in run_script(tmp_path / "empty.py", options=[*options, "--open=127.0.0.1:0"], cwd=tmp_path).stderr
+    assert (
+        "did not train"
+        in run_script(tmp_path / "empty.py", options=[*options, "--open=127.0.0.1:0"], cwd=tmp_path).stderr
+    )
 
 
 @pytest.mark.full
@@ -317,7 +321,9 @@ raise SystemExit(3)
 def test_a_script_has_its_time_after_the_training(tmp_path):
     done, _ = run(tmp_path, workers=2, script=AT_EXIT, exit_code=4, options=[])
     assert done.stdout == "uploaded\n"
-    assert next(tmp_path.glob("runs/2*/checkpoints/last.safetensors")) and not list(tmp_path.glob("runs/2*/checkpoints/final.*"))
+    assert next(tmp_path.glob("runs/2*/checkpoints/last.safetensors")) and not list(
+        tmp_path.glob("runs/2*/checkpoints/final.*")
+    )
     assert "failed with exit code 3" in done.stderr
 
 
@@ -362,7 +368,9 @@ def test_the_run_says_that_a_stop_has_cut_the_main_script_short(tmp_path, number
 
 @pytest.mark.full
 def test_the_run_waits_for_the_handler_and_names_what_a_second_ctrl_c_kills(tmp_path):
-    (tmp_path / "train.py").write_text(INTERRUPTED.replace("1000", "10") + "    __import__('threading').Event().wait()")
+    (tmp_path / "train.py").write_text(
+        INTERRUPTED.replace("1000", "10") + "    __import__('threading').Event().wait()"
+    )
     run = start_script("train.py", options=["-np", 1], cwd=tmp_path)
     wait_for_file(run, tmp_path, "trains")
     run.send_signal(signal.SIGINT)
@@ -449,7 +457,10 @@ def test_pushed_gradients_give_the_loss_curve_of_one_process(tmp_path, monkeypat
     assert done.returncode == 0, done.stderr
     assert list(map(float, done.stdout.split())) == pytest.approx(expected, abs=1e-4)
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
-    assert (summary["policy"], summary["verdict"]) == ("bsp", "different") and "fewer steps than one machine" in done.stderr
+    assert (summary["policy"], summary["verdict"]) == (
+        "bsp",
+        "different",
+    ) and "fewer steps than one machine" in done.stderr
 
 
 SCALED = """
@@ -482,7 +493,9 @@ def test_a_script_may_scale_its_loss(tmp_path):
     done = run_script(tmp_path / "train.py", options=options, cwd=tmp_path)
     assert done.returncode == 0 and "not finite" not in done.stderr, done.stderr
     seen = [line.split() for path in tmp_path.glob("seen-*") for line in path.read_text().splitlines()]
-    assert sorted((int(epoch), int(row)) for epoch, row in seen) == [(epoch, row) for epoch in (0, 1) for row in range(40)]
+    assert sorted((int(epoch), int(row)) for epoch, row in seen) == [
+        (epoch, row) for epoch in (0, 1) for row in range(40)
+    ]
     saved = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors")
     counts = saved["weight"].flatten()
     assert (counts == 0).nonzero().flatten().tolist() == [10, 11, 25, 39]
@@ -506,13 +519,19 @@ for number in itertools.count():
 @pytest.mark.full
 def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path):
     (tmp_path / "train.py").write_text(OTHER_MODEL)
-    run = start_script(tmp_path / "train.py", 1, 0, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20], cwd=tmp_path)
-    cases = {"'1.weight' of 8 numbers where the run's has '1.weight' of 4": (2, 0), "frozen tensor 0.bias is not the same": (1, 1)}
+    run = start_script(
+        tmp_path / "train.py", 1, 0, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20], cwd=tmp_path
+    )
+    cases = {
+        "'1.weight' of 8 numbers where the run's has '1.weight' of 4": (2, 0),
+        "frozen tensor 0.bias is not the same": (1, 1),
+    }
     try:
         key = next(found[1] for line in run.stderr if (found := re.search(r"paceline join (\S+)", line)))
         assert run.stdout.readline() == "trains\n"
         others = [
-            start_script(tmp_path / "train.py", *words, command="join", options=[key, "-np", 1], cwd=tmp_path) for words in cases.values()
+            start_script(tmp_path / "train.py", *words, command="join", options=[key, "-np", 1], cwd=tmp_path)
+            for words in cases.values()
         ]
         for sentence, other in zip(cases, others):
             assert sentence in other.communicate(timeout=300)[1] and other.returncode != 0

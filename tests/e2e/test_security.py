@@ -1,4 +1,6 @@
-"""What a stranger, a machine with the token, and another user of a machine cannot do. paceline/net tests the gateway by itself."""
+"""What a stranger, a machine with the token, and another user of a machine cannot do. paceline/net tests the gateway
+by itself.
+"""
 
 import contextlib
 import hmac
@@ -23,8 +25,21 @@ def ask_with_token(run, question):
     address, token = run.key.split("/")
     key = hmac.digest(token.encode(), b"paceline tls", "sha256").hex()
     body = question if isinstance(question, bytes) else json.dumps(question).encode()
-    client = ["openssl", "s_client", "-quiet", "-tls1_3", "-psk_identity", "paceline", "-psk", key, "-connect", address]
-    packet = run.hosts.run(2, *client, input=b"PG\1\0" + struct.pack("<I", len(body)) + body, text=False, check=False).stdout
+    client = [
+        "openssl",
+        "s_client",
+        "-quiet",
+        "-tls1_3",
+        "-psk_identity",
+        "paceline",
+        "-psk",
+        key,
+        "-connect",
+        address,
+    ]
+    packet = run.hosts.run(
+        2, *client, input=b"PG\1\0" + struct.pack("<I", len(body)) + body, text=False, check=False
+    ).stdout
     return json.loads(packet[8:])
 
 
@@ -43,7 +58,14 @@ def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
         assert "owner" in ask_with_token(run, question)["refusal"]["what"]
     for costly in [b"[" * 200_000, json.dumps({"ask": "status"} | dict.fromkeys(range(15_000), 0)).encode()]:
         assert "refusal" in ask_with_token(run, costly)
-    stranger = {"ask": "join", "protocol": status["protocol"], "script": "another", "name": FORGED, "key": "0" * 64, "workers": 1}
+    stranger = {
+        "ask": "join",
+        "protocol": status["protocol"],
+        "script": "another",
+        "name": FORGED,
+        "key": "0" * 64,
+        "workers": 1,
+    }
     assert "refusal" in ask_with_token(run, stranger)
     run.wait_for("the stranger's name", lambda: "forged" in run.errors(0))
     assert_clean(run.errors(0))
@@ -57,7 +79,8 @@ def test_the_token_gives_no_power_over_the_run(hosts, tmp_path):
     refused = run.ask(1, "stop", check=False, env=ENVIRONMENT | {"PACELINE_OWNER_KEY": "1" * 64})
     assert (refused.returncode, "key" in refused.stderr) == (5, True)
     run.wait_for_steps(0, [0, 1], 5)
-    (link := tmp_path / "mounted.key").symlink_to(run.run_folder(0) / "owner.key")  # Kubernetes mounts a secret in this way.
+    # Kubernetes mounts a secret in this way.
+    (link := tmp_path / "mounted.key").symlink_to(run.run_folder(0) / "owner.key")
     run.ask(1, "stop", "--key", link)
     assert run.exit_codes(0, 1) == [143, 0]
     assert "stopping: the owner asked from" in run.errors(0)
@@ -79,7 +102,11 @@ def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_
             shown = pathlib.Path(f"/proc/{pid}/cmdline").read_text() + pathlib.Path(f"/proc/{pid}/environ").read_text()
             assert token not in shown and owner_key not in shown
     watch.send_signal(signal.SIGINT)
-    for path, mode in [(run.run_folder(0), 0o700), (run.run_folder(1), 0o700), (run.run_folder(0) / "owner.key", 0o600)]:
+    for path, mode in [
+        (run.run_folder(0), 0o700),
+        (run.run_folder(1), 0o700),
+        (run.run_folder(0) / "owner.key", 0o600),
+    ]:
         assert stat.S_IMODE(path.stat().st_mode) == mode
     assert not (run.run_folder(1) / "owner.key").exists()
 
@@ -92,7 +119,10 @@ def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_
         run.join(2, key=f"{door}/{token}")
         assert run.exit_codes(2) == [5]
         assert "does not know this token" in run.errors(2)
-    assert run.ask(2, "status", "-", input=new_key).stdout and run.ask(2, "status", env=ENVIRONMENT | {"PACELINE_JOIN": new_key}).stdout
+    assert (
+        run.ask(2, "status", "-", input=new_key).stdout
+        and run.ask(2, "status", env=ENVIRONMENT | {"PACELINE_JOIN": new_key}).stdout
+    )
     run.join(2, key=new_key)
     run.wait_for("its return", lambda: "joined the run" in run.errors(2))
 
@@ -115,7 +145,9 @@ def test_a_machine_takes_no_program_and_no_path_from_the_run(hosts, tmp_path):
 
 @pytest.mark.full
 def test_with_trust_in_the_owner_alone_no_other_machine_leads(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path, "--trust", "owner", "--set", "cluster.server_hosts=3", "--set", "cluster.minority_timeout=12")
+    run = OpenRun(
+        hosts, tmp_path, "--trust", "owner", "--set", "cluster.server_hosts=3", "--set", "cluster.minority_timeout=12"
+    )
     run.join(1, "--set", "cluster.trust=all")
     assert run.exit_codes(1) == [2]
     for i in (1, 2):

@@ -57,7 +57,8 @@ def test_a_lone_worker_that_runs_out_of_memory_goes_on_in_several_passes(tmp_pat
     assert {alert["kind"] for alert in check_run(tmp_path)["alerts"]} == {"memory"}
 
 
-# Nobody writes to the weights, so they take no memory. Two workers could hold them, but not their gradients and Adam's state.
+# Nobody writes to the weights, so they take no memory. Two workers could hold them, but not their gradients and Adam's
+# state.
 TOO_LARGE = """
 import re
 import torch
@@ -77,4 +78,6 @@ def test_a_run_that_cannot_fit_says_so_before_it_trains(tmp_path, options):
     (tmp_path / "train.py").write_text(TOO_LARGE)
     done = run_script(tmp_path / "train.py", options=["-np", 2, *options], cwd=tmp_path)
     assert done.returncode != 0 and "begun to train" not in done.stderr
-    assert re.search(r"needs at least .* for 2 workers .* are free.*fewer workers", done.stderr, re.DOTALL), done.stderr
+    assert re.search(r"needs at least .* for 2 workers .* are free.*fewer workers", done.stderr, re.DOTALL), (
+        done.stderr
+    )

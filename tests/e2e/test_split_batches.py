@@ -41,7 +41,9 @@ def run(folder, script, *options, engine=("--split-batches", "on")):
     """Returns the words that the main script has printed, the summary and the saved weights."""
     (folder / "train.py").write_text(script)
     done = run_script("train.py", options=[*engine, *options], cwd=folder)
-    assert done.returncode == 0, done.stderr + "".join(path.read_text()[-2000:] for path in folder.glob("runs/2*/logs/*"))
+    assert done.returncode == 0, done.stderr + "".join(
+        path.read_text()[-2000:] for path in folder.glob("runs/2*/logs/*")
+    )
     latest = folder / "runs/latest"
     weights = safetensors.torch.load_file(latest / "checkpoints/final.safetensors")
     return done.stdout.split(), json.loads((latest / "summary.json").read_text()), weights
@@ -126,7 +128,10 @@ def test_steps_stay_whole_if_the_script_divides_by_its_own_tokens(tmp_path, firs
     script = TOKENS.replace("FIRST", str(first))
     _, summary, weights = run(tmp_path, script, "-n", 2, "--step-floor-ms", "40,60", engine=FORCE_SHARING)
     if first:  # The first audit has passed, so only the norms show it.
-        assert "own_gradients" in [difference["kind"] for difference in summary["differences"]] and sum(summary["steps"]) < 76
+        assert (
+            "own_gradients" in [difference["kind"] for difference in summary["differences"]]
+            and sum(summary["steps"]) < 76
+        )
     else:
         torch.testing.assert_close(weights, dict(runpy.run_path(str(tmp_path / "train.py"))["model"].state_dict()))
 
@@ -193,7 +198,10 @@ def test_the_main_script_decides_about_skips_on_the_whole_batch(tmp_path):
 
 @pytest.mark.full
 def test_a_load_peak_does_not_drive_the_main_worker_out_of_a_forced_split(tmp_path):
-    """Only the main script validates. If it sat out the start of an epoch, the other worker would have to guess the shuffle."""
+    """Only the main script validates.
+
+    If it sat out the start of an epoch, the other worker would have to guess the shuffle.
+    """
     script = "import time" + with_check("time.sleep(0.25 * (paceline.is_main() and epoch == 0))")
     _, summary, _ = run(tmp_path, script, "-n", 2, "--step-floor-ms", 20)
     assert summary["exact"]

@@ -74,17 +74,23 @@ except KeyboardInterrupt:
 
 @pytest.fixture
 def project(tmp_path, monkeypatch):
-    """Returns a working folder. The hosts `box` and `twin` have their home in the test's folder. `stranger` has an unknown key."""
+    """Returns a working folder.
+
+    The hosts `box` and `twin` have their home in the test's folder. `stranger` has an unknown key.
+    """
     server = ROOT / ".venv/openssh-server/usr"
     for name in ("bin", "the home", "project"):
         (tmp_path / name).mkdir()
     if os.getuid() == 0:
         os.makedirs("/run/sshd", exist_ok=True)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / "key"], check=True)
-    parts = "".join(f"Sshd{path.name[5:]}Path {path}\n" for path in server.glob("lib/openssh/sshd-*"))  # From OpenSSH 9.8 on.
+    # From OpenSSH 9.8 on.
+    parts = "".join(f"Sshd{path.name[5:]}Path {path}\n" for path in server.glob("lib/openssh/sshd-*"))
     users = f"LD_PRELOAD=libnss_wrapper.so NSS_WRAPPER_PASSWD={tmp_path}/passwd NSS_WRAPPER_GROUP=/etc/group"
     for name, text in {
-        "passwd": f"guest:x:{os.getuid()}:{os.getgid()}::{tmp_path}/the home:/bin/sh\nsshd:x:65534:65534::/:/bin/false\n",
+        "passwd": (
+            f"guest:x:{os.getuid()}:{os.getgid()}::{tmp_path}/the home:/bin/sh\nsshd:x:65534:65534::/:/bin/false\n"
+        ),
         "known": f"box,twin {(tmp_path / 'key.pub').read_text()}",
         "sshd": f"HostKey {tmp_path}/key\nAuthorizedKeysFile {tmp_path}/key.pub\nStrictModes no\n{parts}",
         "config": f"User guest\nIdentityFile {tmp_path}/key\nUserKnownHostsFile {tmp_path}/known\n"
@@ -116,7 +122,18 @@ def processes(folder):
 
 
 def start(project, hosts, name, *options):
-    words = [PACELINE, "run", "--on", hosts, "--remote-python", sys.executable, "--env", "SECRET", "--open=127.0.0.1:0", *options]
+    words = [
+        PACELINE,
+        "run",
+        "--on",
+        hosts,
+        "--remote-python",
+        sys.executable,
+        "--env",
+        "SECRET",
+        "--open=127.0.0.1:0",
+        *options,
+    ]
     words += ["--set", "cluster.lost_after=6", "--step-floor-ms", "20", project / "train.py", project.parent, name]
     errors = project.parent / "errors"
     with errors.open("w") as file:
@@ -124,18 +141,24 @@ def start(project, hosts, name, *options):
 
 
 def test_train_sends_its_program_and_its_data_and_installs_no_python(project, tmp_path):
-    train = launched_models.command(project, "--on", "box", "--min-machines", "2", "--open=127.0.0.1:0", data="../rows")
+    train = launched_models.command(
+        project, "--on", "box", "--min-machines", "2", "--open=127.0.0.1:0", data="../rows"
+    )
     (project / ".pacelineignore").write_text("worker")
     done = subprocess.run(train, cwd=project, capture_output=True, text=True, timeout=DEADLINE)
     assert json.loads(done.stdout)["error"]["what"] == "the hosts need worker" and not (project / "runs").exists()
     (project / ".pacelineignore").unlink()
     launched_models.check(subprocess.check_output(train, cwd=project, timeout=DEADLINE), workers=4)
-    assert {path.name.split("-")[0] for path in tmp_path.glob("the home/.cache/paceline/envs/*")} == {"paceline", "input"}
+    assert {path.name.split("-")[0] for path in tmp_path.glob("the home/.cache/paceline/envs/*")} == {
+        "paceline",
+        "input",
+    }
 
 
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
     first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", *FORCE_SHARING)
-    trains = tmp_path / "follows"  # After a long cut, the host first trains a fork, which the first machine may overrule.
+    # After a long cut, the host first trains a fork, which the first machine may overrule.
+    trains = tmp_path / "follows"
     wait_for("an epoch on the host", (tmp_path / "trains-1").exists)
     wait_for("the check of the host key", lambda: "stranger does not train: Host key verification failed" in said())
     token = (project / "runs/latest/join-token").read_text().split()[0].partition("/")[2]
@@ -148,7 +171,10 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
     wait_for("more steps on the host", trains.exists)
 
     first.kill()
-    wait_for("the end of the first machine", lambda: not any("--step-floor-ms" in line for line in processes(tmp_path).values()))
+    wait_for(
+        "the end of the first machine",
+        lambda: not any("--step-floor-ms" in line for line in processes(tmp_path).values()),
+    )
     (tmp_path / "enough").touch()
     wait_for("the end of all processes", lambda: not processes(tmp_path))
     (project / "result").write_text("mine")
@@ -157,11 +183,17 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
     (folder,) = project.glob("runs/*-box")
     assert json.loads((folder / "files/result").read_text()) == [ODD, "data", "top 'secret'"]
     assert (folder / "checkpoints/final.safetensors").exists() and (project / "result").read_text() == "mine"
-    assert {path.name for path in tmp_path.glob("the home/.cache/paceline/folders/*/work/*")} == {ODD, "train.py", "download"}
+    assert {path.name for path in tmp_path.glob("the home/.cache/paceline/folders/*/work/*")} == {
+        ODD,
+        "train.py",
+        "download",
+    }
 
 
 @pytest.mark.parametrize(("trust", "sleeps"), [("owner", False), ("all", True)])
-def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit_code(project, tmp_path, capfd, trust, sleeps):
+def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit_code(
+    project, tmp_path, capfd, trust, sleeps
+):
     append(project / "train.py", 'print("\\033[1mout"); print("error", file=sys.stderr)')
     append(project / "train.py", SAVES_OUTSIDE)
     (volume := tmp_path / ODD).mkdir()
@@ -179,7 +211,9 @@ def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit
     assert capfd.readouterr().out == "out\n" and "\n[box] error\n" in said()
     assert said().count("decide the weights") == int(trust == "owner"), said()
     assert any(project.glob("runs/*-box/files/result")) and any(project.glob("runs/*/checkpoints/final.safetensors"))
-    assert next(project.glob("runs/*-box/config.toml")).read_text() == (project / "runs/latest/config.toml").read_text()
+    assert (
+        next(project.glob("runs/*-box/config.toml")).read_text() == (project / "runs/latest/config.toml").read_text()
+    )
     assert not (project / "result").exists() and "may be old" not in said()
     (copy,) = (next(project.glob("runs/*-box/outside")) / volume.relative_to("/")).iterdir()
     assert copy.read_bytes() == (volume / "model.pt").read_bytes()
@@ -202,7 +236,9 @@ def test_all_hosts_that_keep_files_share_the_last_of_four_lines(project):
     assert first.wait(120) == 0, said()
     lines = said()[said().index("paceline: training:") :].splitlines()
     assert len(lines) <= 4, said()
-    assert re.search("keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]), said()
+    assert re.search(
+        "keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]
+    ), said()
     assert "twin: starts, through the SSH tunnel" in (project / "runs/latest/logs/ssh.log").read_text()
     calm_runs.check_lines(said(), project / "runs/latest")
 
@@ -229,7 +265,9 @@ def test_ctrl_c_lets_a_hosts_main_script_save_and_a_second_one_kills_it(project,
     wait_for("steps on the host", (tmp_path / "trains").exists)
     first.send_signal(signal.SIGINT)
     wait_for("the end on this machine", lambda: "waiting for the main script" in said() and "model:" in said())
-    wait_for("the end of its agent", lambda: not any("minority_timeout" in line for line in processes(tmp_path).values()))
+    wait_for(
+        "the end of its agent", lambda: not any("minority_timeout" in line for line in processes(tmp_path).values())
+    )
     first.send_signal(signal.SIGINT)
     assert first.wait(120) == 130, said()
     assert "killing what still runs: the main script" in said() and any(project.glob("runs/*-box/files/saved"))
@@ -257,14 +295,18 @@ def test_ssh_asks_about_a_new_host_key_on_a_terminal(project):
     keyboard, terminal = pty.openpty()
     with open(keyboard, "r+b", buffering=0) as user, open(terminal) as stdin:
         os.set_blocking(keyboard, False)
-        fetch = subprocess.Popen(["setsid", "--ctty", PACELINE, "fetch", "1"], cwd=project, stdin=stdin, stderr=subprocess.PIPE, text=True)
+        fetch = subprocess.Popen(
+            ["setsid", "--ctty", PACELINE, "fetch", "1"], cwd=project, stdin=stdin, stderr=subprocess.PIPE, text=True
+        )
         wait_for("the question", lambda: b"?" in (user.read() or b"") or fetch.poll() is not None)
         user.write(b"yes\n")
         assert "stranger: nothing to fetch" in fetch.communicate()[1]
 
 
 @pytest.mark.parametrize("has_rsync", [False, True])
-def test_only_changes_travel_and_results_outlast_transfers_and_the_bound_of_the_cache(project, tmp_path, capsys, has_rsync):
+def test_only_changes_travel_and_results_outlast_transfers_and_the_bound_of_the_cache(
+    project, tmp_path, capsys, has_rsync
+):
     host = Host("box", tmp_path)
     with host.connected():
         host._has_rsync = has_rsync
@@ -282,7 +324,10 @@ def test_only_changes_travel_and_results_outlast_transfers_and_the_bound_of_the_
         (project / "edited").write_text("after the start")
         (project / "deleted").unlink()
         late.update(files)
-        assert sorted(os.listdir(late.folder)) == [ODD, "train.py"] and "run began: deleted, edited" in capsys.readouterr().err
+        assert (
+            sorted(os.listdir(late.folder)) == [ODD, "train.py"]
+            and "run began: deleted, edited" in capsys.readouterr().err
+        )
 
         place, envs = pathlib.Path(workspace.path), pathlib.Path(host.cache, "envs")
         for path, time in {envs / "old": (1, 1), envs / "new": None, place: (1, 1)}.items():
@@ -307,7 +352,9 @@ def test_neither_a_transfer_nor_the_bound_of_the_cache_deletes_the_users_files(p
         (project / ODD).rename(project / "clash")
         workspace.update(Files(project, project / "runs"))
         assert sorted(os.listdir(copy)) == ["clash", "data", "large", "notes", "train.py"]
-        assert (place / "results/1/files/replaced/clash").read_text() == "by hand" and list(workspace.results()) == ["1"]
+        assert (place / "results/1/files/replaced/clash").read_text() == "by hand" and list(workspace.results()) == [
+            "1"
+        ]
         for result in place.glob("results/*"):
             shutil.rmtree(result)
         os.utime(place, (1, 1))
@@ -328,7 +375,11 @@ def test_a_run_that_installs_keeps_another_run_out_of_its_copy(project, tmp_path
     for name in "12":
         (project / "train.py").write_text(name)
         files, environment = Files(project, project / "runs"), types.SimpleNamespace(install=install)
-        members.append(Member(Host("box", tmp_path), Run(name, ["127.0.0.1:1"], str, [], {}, files, environment, {"box": ""}, over)))
+        members.append(
+            Member(
+                Host("box", tmp_path), Run(name, ["127.0.0.1:1"], str, [], {}, files, environment, {"box": ""}, over)
+            )
+        )
         wait_for("an installation or a wait", lambda: len(installs) == len(members) or "another run" in "".join(said))
     installed.set()
     wait_for("both scripts", lambda: len(seen.read_text()) == 2)
@@ -346,7 +397,10 @@ def run_shell(host, project, run, before, after=""):
     """Runs a script that trains between two commands, and returns its workspace."""
     workspace, folder = Workspace(host, "key", run), f"../results/{run}/runs/latest"
     workspace.update(files := Files(project, project / "runs"))
-    train = f"mkdir -p {folder}; touch {folder}/training-began; until [ ../tick -nt {folder}/training-began ]; do touch ../tick; done"
+    train = (
+        f"mkdir -p {folder}; touch {folder}/training-began; until [ ../tick -nt {folder}/training-began ]; "
+        "do touch ../tick; done"
+    )
     workspace.join(["bash", "-ec", f"{before}; {train}; {after}"], [], "", {})
     list(workspace.follow(0))
     assert workspace.outcome()[:2] == ["0", ""]
@@ -363,8 +417,16 @@ def test_downloads_stay_and_outputs_leave(project, tmp_path):
     host, results = Host("box", tmp_path), []
     with host.connected():
         for run in "123":
-            workspace = run_shell(host, project, run, f"{download}; mkdir out; touch out/settings", "touch -d @1 out/model")
-            results.append({path.name for path in pathlib.Path(workspace.path).glob(f"results/{run}/files/**/*") if path.is_file()})
+            workspace = run_shell(
+                host, project, run, f"{download}; mkdir out; touch out/settings", "touch -d @1 out/model"
+            )
+            results.append(
+                {
+                    path.name
+                    for path in pathlib.Path(workspace.path).glob(f"results/{run}/files/**/*")
+                    if path.is_file()
+                }
+            )
         assert results == [{"a", "settings", "model"}, {"settings", "model"}, {"settings", "model"}]
         assert (tmp_path / "the home/downloads").read_text() == "\n"
         (project / "data/a").unlink()
@@ -391,7 +453,9 @@ def test_fetch_finds_results_at_a_new_address(project, tmp_path, capfd):
     with host.connected():
         run_shell(host, project, "1", "true", "touch model")
     (run := project / "runs/1").mkdir(parents=True)
-    (run / "ssh.json").write_text(json.dumps({"run": "1", "key": "key", "hosts": ["box"], "caches": {"box": "~/volume"}}))
+    (run / "ssh.json").write_text(
+        json.dumps({"run": "1", "key": "key", "hosts": ["box"], "caches": {"box": "~/volume"}})
+    )
     (run / "config.toml").touch()
     subprocess.run([PACELINE, "fetch", "1", "--on", "guest@box"], cwd=project, check=True)
     assert (project / "runs/1-guest@box/files/model").exists() and "may be old" in capfd.readouterr().err
@@ -433,7 +497,10 @@ def test_the_users_control_master_is_used_and_left_as_it_was(project, tmp_path):
                     pid = int(output.readline())
                     host.disconnect()
                     output.read()
-            wait_for("the end of the command and the tunnel", lambda: not os.path.exists(f"/proc/{pid}/cwd") and not is_open(port))
+            wait_for(
+                "the end of the command and the tunnel",
+                lambda: not os.path.exists(f"/proc/{pid}/cwd") and not is_open(port),
+            )
         assert master.poll() is None
 
 
@@ -446,7 +513,16 @@ def test_failing_logins_stop(project, tmp_path, monkeypatch):
         (tmp_path / "key.pub").write_text("")
         raise Unreachable("cut")
 
-    run = Run("1", ["127.0.0.1:1"], str, [], {}, Files(project, project / "runs"), types.SimpleNamespace(install=install), {"box": ""})
+    run = Run(
+        "1",
+        ["127.0.0.1:1"],
+        str,
+        [],
+        {},
+        Files(project, project / "runs"),
+        types.SimpleNamespace(install=install),
+        {"box": ""},
+    )
     wait_for("the last login", Member(host, run).never_joins)
     assert "Permission denied" in said[-1] and "stops trying" in said[-1]
 

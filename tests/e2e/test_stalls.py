@@ -5,8 +5,8 @@ import runpy
 from conftest import FORCE_SHARING
 from test_split_batches import run
 
-# Each sample has a weight of its own. It depends on the steps that have had the sample, so no later step hides a mistake.
-# Worker 1 is frozen until the others have made two more epochs. Worker 2 dies once worker 1 trains again.
+# Each sample has a weight of its own. It depends on the steps that have had the sample, so no later step hides a
+# mistake. Worker 1 is frozen until the others have made two more epochs. Worker 2 dies once worker 1 trains again.
 SCRIPT = """
 import os, pathlib, signal
 import torch
@@ -47,7 +47,9 @@ for epoch in paceline.epochs(globals().get("EPOCHS", 10**6)):
 
 
 def test_a_frozen_and_a_killed_worker_leave_the_weights_of_one_process(tmp_path):
-    printed, summary, weights = run(tmp_path, SCRIPT, "-n", 3, *FORCE_SHARING, "--step-floor-ms", 60, "--set", "cluster.restarts=0")
+    printed, summary, weights = run(
+        tmp_path, SCRIPT, "-n", 3, *FORCE_SHARING, "--step-floor-ms", 60, "--set", "cluster.restarts=0"
+    )
     alone = runpy.run_path(str(tmp_path / "train.py"), {"EPOCHS": int(printed[0])})["model"].weight
     assert (weights["weight"] - alone).norm() < 1e-5 * alone.norm() and summary["exact"]
     assert ([failure["rank"] for failure in summary["failures"]], summary["alerts"]) == ([2], [])

@@ -11,7 +11,8 @@ import pytest
 from conftest import DEADLINE, PACELINE
 from safetensors import safe_open
 
-FEATURES = np.random.default_rng(0).normal([1000, 0], [50, 0.01], (200, 2))  # Only standardized features can be learned.
+# Only standardized features can be learned.
+FEATURES = np.random.default_rng(0).normal([1000, 0], [50, 0.01], (200, 2))
 SCORES = (FEATURES - [1000, 0]) @ [1 / 50, 100]
 SMALL = ["-np", "2", "--sync", "bsp", "--hidden", "16,8"]
 
@@ -33,7 +34,9 @@ def predictions(file):
 
 def test_a_csv_file_trains_predicts_its_label_names_and_resumes_only_with_the_same_data():
     long_name = "b" * 20_000  # The schema exceeds the limit of a message's text.
-    table = pd.DataFrame({"a": FEATURES[:, 0], "size": np.where(SCORES > 0, 'large, "XL"', "small"), long_name: FEATURES[:, 1]})
+    table = pd.DataFrame(
+        {"a": FEATURES[:, 0], "size": np.where(SCORES > 0, 'large, "XL"', "small"), long_name: FEATURES[:, 1]}
+    )
     table = table.assign(id=range(200), name="text")
     table.to_csv("t.csv")
     done = paceline("train", "--data", "t.csv", "--target", "size", "--ignore", "id", "--ignore", "name", *SMALL)
@@ -63,16 +66,23 @@ def test_arrays_train_a_regression_whose_predictions_are_those_of_numpy():
 
     with safe_open("runs/latest/checkpoints/final.safetensors", "np") as model:
         schema = json.loads(model.metadata()["inputs"])
-        values = (FEATURES - [column["mean"] for column in schema["features"]]) / [column["scale"] for column in schema["features"]]
+        values = (FEATURES - [column["mean"] for column in schema["features"]]) / [
+            column["scale"] for column in schema["features"]
+        ]
         for layer in ("dense1", "dense2", "dense3"):
             outputs = values @ model.get_tensor(f"{layer}.weight").T + model.get_tensor(f"{layer}.bias")
             values = outputs.clip(min=0)
-    np.testing.assert_allclose(predicted, outputs[:, 0] * schema["target"]["scale"] + schema["target"]["mean"], rtol=1e-5)
+    np.testing.assert_allclose(
+        predicted, outputs[:, 0] * schema["target"]["scale"] + schema["target"]["mean"], rtol=1e-5
+    )
     for order in "CF":  # These files have several blocks.
         np.save("many.npy", np.tile(FEATURES, (330, 1)).copy(order))
         assert np.array_equal(np.array(predictions("many.npy")[1:], float), np.tile(predicted, 330))
     np.save("wide.npy", np.ones((4, 3)))
-    assert "wide.npy: expected the shape (rows, 2), got (rows, 3)" in paceline("predict", "latest", "wide.npy", code=3).stderr
+    assert (
+        "wide.npy: expected the shape (rows, 2), got (rows, 3)"
+        in paceline("predict", "latest", "wide.npy", code=3).stderr
+    )
 
 
 @pytest.mark.parametrize(
@@ -95,6 +105,11 @@ def test_a_bad_array_starts_no_run(tmp_path, features, targets, message):
 @pytest.mark.parametrize("epochs, message", [("1", "the loss began at"), ("40", "'dense.weight' is NaN")])
 def test_a_diverged_run_says_so(epochs, message):
     np.save("t.npy", np.column_stack([FEATURES, SCORES]))
-    settings = [f"--set={setting}" for setting in ("model.name=softmax", "optimizer.name=sgd", "optimizer.lr=10", "sync.policy=bsp")]
-    done = paceline("train", "--data", "t.npy", "--target", "-1", "-np", "2", "--epochs", epochs, "--json", *settings, code=4)
+    settings = [
+        f"--set={setting}"
+        for setting in ("model.name=softmax", "optimizer.name=sgd", "optimizer.lr=10", "sync.policy=bsp")
+    ]
+    done = paceline(
+        "train", "--data", "t.npy", "--target", "-1", "-np", "2", "--epochs", epochs, "--json", *settings, code=4
+    )
     assert f"training has diverged: {message}" in json.loads(done.stdout)["error"]["what"]

@@ -43,7 +43,9 @@ def above_block(shell, last):
     def is_shown(lines):
         if "begin" not in lines:
             return False
-        return any(one.startswith(last) and other == HEADLINE for one, other in itertools.pairwise(script_lines(lines)))
+        return any(
+            one.startswith(last) and other == HEADLINE for one, other in itertools.pairwise(script_lines(lines))
+        )
 
     lines = script_lines(shell.wait_for(f"the block below '{last}'", is_shown))
     assert lines.count(HEADLINE) == 1, "\n".join(lines)
@@ -57,7 +59,10 @@ def test_the_block_stays_below_a_scripts_output_and_leaves_no_trace(tmp_path, pu
         expected = ["begin"]
         assert above_block(shell, "begin") == expected
 
-        puppet("outer, inner = (tqdm(total=100, desc=name, mininterval=0, leave=name == 'outer') for name in ['outer', 'inner'])")
+        puppet(
+            "outer, inner = (tqdm(total=100, desc=name, mininterval=0, leave=name == 'outer') for name in ['outer', "
+            "'inner'])"
+        )
         for number in range(30):  # These lines scroll the screen.
             puppet(f"tqdm.write('line {number}'); outer.update(); inner.update()")
             expected.append(f"line {number}")
@@ -105,7 +110,8 @@ def test_only_a_job_in_the_foreground_has_a_block(tmp_path, puppet):
         shell.wait_for("the job to stop", lambda lines: PROMPT in lines and HEADLINE not in lines)
 
         shell.type("bg\n")
-        shell.wait_for("the job to go on", lambda lines: "puppet.py &" in "".join(lines))  # A notice may follow the prompt.
+        # A notice may follow the prompt.
+        shell.wait_for("the job to go on", lambda lines: "puppet.py &" in "".join(lines))
         before = len(shell.bytes)
         puppet("print('behind')")
         shell.wait_for("the job's output", lambda lines: "behind" in "".join(lines))

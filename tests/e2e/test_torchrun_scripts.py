@@ -46,7 +46,11 @@ torch.save(sizes, f"sizes-{paceline.rank()}.pt")
 
 def test_a_script_for_torchrun_trains_as_with_one_process(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
-    done = run_script(tmp_path / "train.py", options=["-n", 2, "--torchrun-env", *FORCE_SHARING, "--split-batches", "on"], cwd=tmp_path)
+    done = run_script(
+        tmp_path / "train.py",
+        options=["-n", 2, "--torchrun-env", *FORCE_SHARING, "--split-batches", "on"],
+        cwd=tmp_path,
+    )
     assert done.returncode == 0, done.stderr
     assert "the workers share a batch of 16 samples" in done.stderr
     assert torch.load(tmp_path / "last.pt")[0] == 0

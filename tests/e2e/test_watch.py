@@ -28,7 +28,11 @@ class Command:
         path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
-                [PACELINE, *words], cwd=folder, stderr=log, preexec_fn=hear_ctrl_c, env=os.environ | {"PATH": path} | environment
+                [PACELINE, *words],
+                cwd=folder,
+                stderr=log,
+                preexec_fn=hear_ctrl_c,
+                env=os.environ | {"PATH": path} | environment,
             )
 
     def said(self, pattern):
@@ -124,7 +128,9 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
 
     watch = start("watch")
     assert wait_for("a loss in `watch`", watch.losses)[0] <= run.losses()[0]
-    assert run.data()["actions"] == [] and run.ask(f"/stop?token={run.token}", "POST").status == 403, "a notebook shows this token"
+    assert run.data()["actions"] == [] and run.ask(f"/stop?token={run.token}", "POST").status == 403, (
+        "a notebook shows this token"
+    )
     run.token = (folder / "action-token").read_text()
     assert run.token not in run.log.read_text()
     assert (run.data()["actions"], watch.data()["actions"]) == (["save", "stop"], [])
@@ -152,7 +158,10 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
     assert last["table"] and list(folder.glob("tensorboard/events.out.tfevents.*"))
     for page in [watch, start("watch", folder.name)]:
         shown = page.last_data()["runs"][0]
-        assert (shown["summary"], shown["curves"]["loss"]["steps"]) == (last["summary"], last["curves"]["loss"]["steps"])
+        assert (shown["summary"], shown["curves"]["loss"]["steps"]) == (
+            last["summary"],
+            last["curves"]["loss"]["steps"],
+        )
         page.process.send_signal(signal.SIGINT)
         assert page.process.wait(DEADLINE) == 0
 
@@ -190,14 +199,20 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     follower = start("join", key, *SLOWLY, "train.py", machine="second")
     assert wait_for("a loss on the follower", follower.losses)[0] <= run.losses()[0]
     assert follower.data()["actions"] == [] and follower.token not in follower.log.read_text()
-    wait_for("the follower's steps", lambda: any(worker["steps"] > 20 for worker in follower.data()["runs"][0]["status"]["workers"][1:]))
+    wait_for(
+        "the follower's steps",
+        lambda: any(worker["steps"] > 20 for worker in follower.data()["runs"][0]["status"]["workers"][1:]),
+    )
 
     watch = start("watch", key, machine="third")
     wait_for("both machines in `watch`", lambda: len((watch.data()["runs"][0]["status"] or {}).get("hosts", [])) == 2)
 
     history = run.folder / "runs/latest/history.json"
     wait_for("the history", history.exists)
-    wait_for("both machines in the history", lambda: len((json.loads(history.read_text()).get("status") or {}).get("hosts", [])) == 2)
+    wait_for(
+        "both machines in the history",
+        lambda: len((json.loads(history.read_text()).get("status") or {}).get("hosts", [])) == 2,
+    )
 
     before = follower.data()["runs"][0]
     os.kill(int(pathlib.Path(f"/proc/{run.process.pid}/task/{run.process.pid}/children").read_text()), signal.SIGKILL)
@@ -206,7 +221,10 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     late = start("watch")  # Only the history on the first machine tells it of the second one.
     wait_for("the history's losses", late.losses)
     for page in [follower, watch, late]:
-        wait_for("the new leader's losses", lambda page=page: page.data()["runs"][0]["curves"]["loss"]["seconds"][-1] > now + 1)
+        wait_for(
+            "the new leader's losses",
+            lambda page=page: page.data()["runs"][0]["curves"]["loss"]["seconds"][-1] > now + 1,
+        )
         assert page.data()["runs"][0]["curves"]["loss"]["seconds"][0] < before["seconds"]
     assert follower.data()["actions"] == [], "it has no owner's key"
     wait_for("its curves for TensorBoard", lambda: list(follower.folder.glob("runs/latest/tensorboard/events.*")))
@@ -220,7 +238,12 @@ def test_a_wrong_page_is_refused_before_training(paceline, tmp_path):
             ("9090", {}, 2, "--page: '9090' is no HOST:PORT"),
             (f"127.0.0.1:{taken.getsockname()[1]}", {}, 5, "--page: the page cannot listen at"),
             ("127.0.0.1:0", {"PACELINE_PAGE_TOKEN": "short"}, 2, "needs 16 or more letters"),
-            ("127.0.0.1:0", {"PACELINE_PAGE_TOKEN": "a" * 32, "PACELINE_JOIN": "host:1/" + "a" * 32}, 2, "not be the join token"),
+            (
+                "127.0.0.1:0",
+                {"PACELINE_PAGE_TOKEN": "a" * 32, "PACELINE_JOIN": "host:1/" + "a" * 32},
+                2,
+                "not be the join token",
+            ),
         ]:
             done = paceline("run", "--page", page, "train.py", env=environment | {"PATH": path})
             assert (done.code, words in done.err) == (code, True), done.err

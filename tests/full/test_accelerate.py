@@ -59,14 +59,18 @@ def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(t
     environment = os.environ | {"PYTHONPATH": os.path.dirname(paceline.__path__[0])}
     counted = subprocess.check_output([sys.executable, script], cwd=alone, env=environment, text=True, timeout=300)
     shutil.copytree(alone / "first", tmp_path / "first")
-    done = run_script(script, options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "100,150", "--exact"], cwd=tmp_path)
+    done = run_script(
+        script, options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "100,150", "--exact"], cwd=tmp_path
+    )
     assert done.returncode == 0 and "paceline: training:" in done.stderr, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 8 + 10 + 8 and all(summary["steps"]) and not summary["failures"], done.stderr
     assert summary["verdict"] == "same"
     assert "prepare" not in done.stderr, "the script has no such call to change"
     torch.testing.assert_close(torch.load(tmp_path / "model.pt"), torch.load(alone / "model.pt"))
-    assert done.stdout.split() == counted.split() == ["11", "21", "21", "29"], "the steps count on from the state, and across loaders"
+    assert done.stdout.split() == counted.split() == ["11", "21", "21", "29"], (
+        "the steps count on from the state, and across loaders"
+    )
 
 
 # It counts its own steps, and chooses its first epoch by that count. The second worker makes every second step.

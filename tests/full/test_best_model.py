@@ -1,7 +1,9 @@
-"""A script that stops early keeps its best model, whatever happens to its main worker. The runs take this file as their script.
+"""A script that stops early keeps its best model, whatever happens to its main worker.
 
-The training pulls a slope to 3, and the validation wants 1. So the second epoch is the best, and the fifth is the last.
-Each script causes its own fault, in the validation of the fourth epoch or in the step after it.
+The runs take this file as their script.
+
+The training pulls a slope to 3, and the validation wants 1. So the second epoch is the best, and the fifth is the
+last. Each script causes its own fault, in the validation of the fourth epoch or in the step after it.
 """
 
 import gc
@@ -86,11 +88,15 @@ def trainer():
             if state.is_world_process_zero:
                 self.logs.append(logs)
 
-    options = dict(num_train_epochs=20, per_device_train_batch_size=BATCH, optim="sgd", learning_rate=RATE, max_grad_norm=0)
+    options = dict(
+        num_train_epochs=20, per_device_train_batch_size=BATCH, optim="sgd", learning_rate=RATE, max_grad_norm=0
+    )
     options |= dict(eval_strategy="epoch", save_strategy="epoch", save_total_limit=2, load_best_model_at_end=True)
     if validates_by_steps():
         options |= dict(eval_strategy="steps", save_strategy="steps", eval_steps=EPOCH_STEPS, save_steps=EPOCH_STEPS)
-    args = transformers.TrainingArguments("out", lr_scheduler_type="constant", use_cpu=True, logging_strategy="epoch", **options)
+    args = transformers.TrainingArguments(
+        "out", lr_scheduler_type="constant", use_cpu=True, logging_strategy="epoch", **options
+    )
     training, validation = ([{"labels": label} for label in labels] for labels in data())
     model, stop = Line(), transformers.EarlyStoppingCallback(PATIENCE)
     transformers.Trainer(model, args, None, training, validation, callbacks=[stop, Tracker()]).train()
@@ -111,7 +117,13 @@ def lightning():
             return torch.optim.SGD(self.parameters(), RATE)
 
     saves, stop = callbacks.ModelCheckpoint(monitor="loss"), callbacks.EarlyStopping("loss", patience=PATIENCE)
-    options = dict(max_epochs=20, accelerator="cpu", logger=loggers.CSVLogger("."), enable_progress_bar=False, enable_model_summary=False)
+    options = dict(
+        max_epochs=20,
+        accelerator="cpu",
+        logger=loggers.CSVLogger("."),
+        enable_progress_bar=False,
+        enable_model_summary=False,
+    )
     options["val_check_interval"] = EPOCH_STEPS if validates_by_steps() else 1.0
     loaders = (torch.utils.data.DataLoader(labels, BATCH) for labels in data())
     Trainer(callbacks=[saves, stop], **options).fit(Module(), *loaders)
@@ -144,7 +156,12 @@ FAULTS = {
 
 # tests/differential kills and resumes the frameworks.
 @pytest.mark.parametrize(
-    "loop, fault", [*(("plain", fault) for fault in FAULTS), ("trainer", "main worker sits out"), ("lightning", "main worker sits out")]
+    "loop, fault",
+    [
+        *(("plain", fault) for fault in FAULTS),
+        ("trainer", "main worker sits out"),
+        ("lightning", "main worker sits out"),
+    ],
 )
 def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
     options = ["--exact", *FAULTS[fault]]
@@ -159,12 +176,20 @@ def test_the_best_model_is_kept_and_the_verdict_is_true(tmp_path, loop, fault):
         assert kept.name in errors and summary["verdict"] != "same"
     else:
         assert json.loads((tmp_path / "result").read_text()) == [LAST_STEP, pytest.approx(BEST_SLOPE)]
-        assert summary["batches"] == LAST_STEP and summary["verdict"] in ("same", "unchecked" if loop == "plain" else "same")
+        assert summary["batches"] == LAST_STEP and summary["verdict"] in (
+            "same",
+            "unchecked" if loop == "plain" else "same",
+        )
 
 
-@pytest.mark.parametrize("loop, name", [("trainer", f"checkpoint-{BEST_STEP}"), ("lightning", f"step={BEST_STEP}.ckpt")])
+@pytest.mark.parametrize(
+    "loop, name", [("trainer", f"checkpoint-{BEST_STEP}"), ("lightning", f"step={BEST_STEP}.ckpt")]
+)
 def test_another_machine_stops_at_the_right_step_and_names_the_lost_model(tmp_path, loop, name):
-    fault, options = "loss in a validation", ["--exact", "--split-batches", "on", "--min-machines", 2, "--set", "cluster.lost_after=6"]
+    fault, options = (
+        "loss in a validation",
+        ["--exact", "--split-batches", "on", "--min-machines", 2, "--set", "cluster.lost_after=6"],
+    )
     first = start(tmp_path / "first", loop, fault, "--open=127.0.0.1:0", "-np", 1, *options)
     key = next(found[1] for line in first.stderr if (found := re.search(r"paceline join (\S+)", line)))
     summary, said = finish(start(tmp_path / "second", loop, fault, key, "-np", 1, command="join"), tmp_path / "second")

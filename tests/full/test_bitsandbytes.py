@@ -52,7 +52,10 @@ def test_adamw_stands_in_on_the_servers_and_goes_on_from_the_state(name):
     optimizer = getattr(bitsandbytes.optim, name)(model.parameters(), lr=0.01, weight_decay=0.5)
     reference = torch.optim.AdamW(other.parameters(), lr=0.01, weight_decay=0.5)
     assert (train(optimizer, 3) - train(reference, 3)).norm() < 0.03 * other.weight.norm()
-    servers, expected = ServerOptimizer(FlatModel([model]), [optimizer]), ServerOptimizer(FlatModel([other]), [reference])
+    servers, expected = (
+        ServerOptimizer(FlatModel([model]), [optimizer]),
+        ServerOptimizer(FlatModel([other]), [reference]),
+    )
     assert servers.hyperparameters() == expected.hyperparameters() and name in servers.substitution
     (vectors, scalars), (exact, _) = servers.hand_over(), expected.hand_over()
     assert scalars == [3, 0] and ((vectors - exact).norm(dim=1) < 0.03 * exact.norm(dim=1)).all()
@@ -61,6 +64,8 @@ def test_adamw_stands_in_on_the_servers_and_goes_on_from_the_state(name):
 def test_the_servers_refuse_a_rule_for_a_single_parameter(monkeypatch):
     model = torch.nn.Linear(1, 1)
     optimizer = bitsandbytes.optim.AdamW8bit(model.parameters())
-    monkeypatch.setattr(optimizer.mng, "pid2config", {id(model.weight): {"optim_bits": 32}, id(model.bias): {"lr": 0.5}})
+    monkeypatch.setattr(
+        optimizer.mng, "pid2config", {id(model.weight): {"optim_bits": 32}, id(model.bias): {"lr": 0.5}}
+    )
     with pytest.raises(InvalidArgument, match="setting of lr"):
         ServerOptimizer(FlatModel([model]), [optimizer])

@@ -1,4 +1,7 @@
-"""An unchanged script for Lightning Fabric trains in a run what it trains alone. Its workers apply only registered patches."""
+"""An unchanged script for Lightning Fabric trains in a run what it trains alone.
+
+Its workers apply only registered patches.
+"""
 
 import json
 
@@ -74,7 +77,9 @@ patches.Patch.replace = lambda *args: registered.append(args[-1]) or replace(*ar
 
 def test_fabric_needs_no_line_and_prepare_takes_over(tmp_path):
     (tmp_path / "train.py").write_text(SPY + SCRIPT)
-    done = run_script(tmp_path / "train.py", options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "50,70"], cwd=tmp_path)
+    done = run_script(
+        tmp_path / "train.py", options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "50,70"], cwd=tmp_path
+    )
     assert done.returncode == 0 and done.stdout.count("trained twice") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 76 and not summary["failures"], done.stderr

@@ -20,7 +20,9 @@ def test_the_manifests_fit_the_schemas_of_kubernetes_and_prometheus(tmp_path):
     for manifest in manifests:
         kubernetes_validate.validate(manifest, "1.31", strict=True)
     (tmp_path / "prometheus.yml").write_text(manifests[-1]["data"]["prometheus.yml"])
-    subprocess.run([ROOT / ".venv/bin/promtool", "check", "config", "--syntax-only", tmp_path / "prometheus.yml"], check=True)
+    subprocess.run(
+        [ROOT / ".venv/bin/promtool", "check", "config", "--syntax-only", tmp_path / "prometheus.yml"], check=True
+    )
 
 
 def test_any_pod_may_be_evicted(tmp_path, hosts):
@@ -36,7 +38,9 @@ def test_any_pod_may_be_evicted(tmp_path, hosts):
 
     def start(*indices):
         for i in indices:
-            pods[i] = hosts.start(i, tmp_path / str(i), "env", "-C", tmp_path, *command, JOB_COMPLETION_INDEX=str(i), **variables)
+            pods[i] = hosts.start(
+                i, tmp_path / str(i), "env", "-C", tmp_path, *command, JOB_COMPLETION_INDEX=str(i), **variables
+            )
 
     def log(i):
         return (tmp_path / str(i) / "err").read_text()

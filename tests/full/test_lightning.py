@@ -97,7 +97,10 @@ class Tuned(Module):
         if paceline.script.in_run():  # Another process finds the lock taken.
             lock = pathlib.Path(environment.settings.folder, "data.lock")
             probe = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'ab'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
-            assert b"BlockingIOError" in subprocess.run([sys.executable, "-S", "-c", probe, lock], capture_output=True).stderr
+            assert (
+                b"BlockingIOError"
+                in subprocess.run([sys.executable, "-S", "-c", probe, lock], capture_output=True).stderr
+            )
 
     def configure_optimizers(self):
         return torch.optim.SGD(self.parameters(), lr=self.lr)
@@ -147,7 +150,10 @@ def test_a_cross_entropy_may_have_class_weights(fit_in, window, shares):
             return torch.nn.functional.cross_entropy(self.first(batch), batch.argmax(1), torch.tensor([1.0, 3.0, 9.0]))
 
     options = dict(max_epochs=1, limit_train_batches=9, accumulate_grad_batches=window)
-    alone, run = fit(Weighted(), **options), FakeRun(lambda step: shares if step else [sum(shares)], background_audit=True)
+    alone, run = (
+        fit(Weighted(), **options),
+        FakeRun(lambda step: shares if step else [sum(shares)], background_audit=True),
+    )
     main, _ = run.train(lambda session: fit_in(session, Weighted(), **options), 2)
     torch.testing.assert_close(main.state_dict(), alone.state_dict())
     assert [effect.name for effect, _ in run.findings] == ["MULTIPLE", "NOTE"] * (window > 1)
@@ -175,7 +181,10 @@ def test_dry_runs_shift_no_counter_of_the_module(fit_in):
             return super().training_step(batch, number)
 
     run = FakeRun(lambda _: [2, 2], audit=True)
-    assert run.train(lambda session: fit_in(session, Counting(), max_epochs=1, limit_train_batches=3).calls, 2) == [3, 3]
+    assert run.train(lambda session: fit_in(session, Counting(), max_epochs=1, limit_train_batches=3).calls, 2) == [
+        3,
+        3,
+    ]
 
 
 def test_dry_runs_reach_no_callback_and_dummies_no_metric(fit_in):
@@ -194,7 +203,10 @@ def test_dry_runs_reach_no_callback_and_dummies_no_metric(fit_in):
         callback = LambdaCallback(on_train_batch_end=lambda *arguments: numbers.append(arguments[-1]))
         return fit_in(session, Counting(), max_epochs=1, limit_train_batches=3, callbacks=[callback]).samples, numbers
 
-    assert FakeRun(lambda _: [2, 2], replays={1: 1}, background_audit=True).train(script, 2) == [(8, [0, 1, 2]), (4, [0, 1, 2])]
+    assert FakeRun(lambda _: [2, 2], replays={1: 1}, background_audit=True).train(script, 2) == [
+        (8, [0, 1, 2]),
+        (4, [0, 1, 2]),
+    ]
 
 
 def test_a_run_notices_a_callback_that_averages_weights(fit_in):
@@ -211,7 +223,9 @@ def test_a_run_notices_a_callback_that_averages_weights(fit_in):
         assert [effect.name for effect, _ in run.findings] == effects
 
 
-@pytest.mark.parametrize("name, every, kinds", [("validated", 6, []), ("trained", 6, ["monitor"]), ("validated", 5, ["late_validation"])])
+@pytest.mark.parametrize(
+    "name, every, kinds", [("validated", 6, []), ("trained", 6, ["monitor"]), ("validated", 5, ["late_validation"])]
+)
 def test_a_run_notices_a_decision_by_another_metric_than_alone(fit_in, caplog, name, every, kinds):
     from fake_run import FakeRun
 
@@ -241,17 +255,24 @@ def test_lightning_gives_the_weights_and_the_counters_of_one_machine(fit_in, kin
     from fake_run import FakeRun
 
     alone = fit(kind(), **options)
-    run = FakeRun(lambda step: shares[0 if step < 2 else 1 if step < 6 else 2], aborts={1: 0, 3: 0, 10: 0}, replays={2: 0, 7: 1})
+    run = FakeRun(
+        lambda step: shares[0 if step < 2 else 1 if step < 6 else 2], aborts={1: 0, 3: 0, 10: 0}, replays={2: 0, 7: 1}
+    )
     main, other, joiner = run.train(lambda session: fit_in(session, kind(), **options), 3)
     for module in (main, other, joiner):
         assert distance(module.state_dict(), alone.state_dict()) < 1e-5
-        assert (module.trainer.global_step, module.trainer.current_epoch) == (alone.trainer.global_step, alone.trainer.current_epoch)
+        assert (module.trainer.global_step, module.trainer.current_epoch) == (
+            alone.trainer.global_step,
+            alone.trainer.current_epoch,
+        )
     assert main.steps == other.steps == alone.steps and sorted(joiner.steps) == sorted(alone.steps)[6:]
     assert [epoch for epoch, _ in main.validations] == [epoch for epoch, _ in alone.validations]
 
 
 @pytest.mark.parametrize("decided, promoted_at, saved", [(3, 6, [6, 9]), (6, 6, [9]), (6, 1, [9])])
-def test_a_new_main_worker_counts_each_validation_once_and_gets_rank_zero(fit_in, tmp_path, monkeypatch, decided, promoted_at, saved):
+def test_a_new_main_worker_counts_each_validation_once_and_gets_rank_zero(
+    fit_in, tmp_path, monkeypatch, decided, promoted_at, saved
+):
     from fake_run import successor_session
     from paceline._state.replica import Record
 
@@ -260,10 +281,16 @@ def test_a_new_main_worker_counts_each_validation_once_and_gets_rank_zero(fit_in
             self.log("loss", 1.0)
 
     stop, saves = EarlyStopping("loss", patience=9), ModelCheckpoint(tmp_path, "{step}", save_top_k=-1)
-    entry = {"state": stop.state_dict() | {"best_score": torch.tensor(0.0), "wait_count": decided // 3}, "folder": "out", "best": None}
+    entry = {
+        "state": stop.state_dict() | {"best_score": torch.tensor(0.0), "wait_count": decided // 3},
+        "folder": "out",
+        "best": None,
+    }
     session = successor_session(monkeypatch, 11, Record(0, decided, 0, {"EarlyStopping": entry}), promoted_at)
     trainer = fit_in(session, Logging(), max_epochs=1, val_check_interval=3, callbacks=[stop, saves]).trainer
-    assert stop.wait_count == 3 and {path.stem for path in tmp_path.glob("*.ckpt")} == {f"step={step}" for step in saved}
+    assert stop.wait_count == 3 and {path.stem for path in tmp_path.glob("*.ckpt")} == {
+        f"step={step}" for step in saved
+    }
     assert (trainer.global_rank, paceline.lightning.rank_zero_only(lambda: "saved")()) == (0, "saved")
 
 
@@ -289,7 +316,11 @@ def test_lightning_logs_the_loss_of_all_workers_and_the_validation(fit_in):
     alone = trained.means("loss")
     FakeRun(lambda _: [7, 5]).train(script, 2)
     assert heard.means("loss") == pytest.approx(alone, rel=1e-4)
-    assert heard.means("val_loss") == pytest.approx({4: 4, 8: 8}) and set(heard.values) == {"loss", "learning_rate", "val_loss"}
+    assert heard.means("val_loss") == pytest.approx({4: 4, 8: 8}) and set(heard.values) == {
+        "loss",
+        "learning_rate",
+        "val_loss",
+    }
     assert (8, 4) in heard.lengths
 
 
@@ -302,7 +333,9 @@ def test_lightning_shares_a_stream_and_resumes_in_it(fit_in, tmp_path):
         saves = ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=1, save_top_k=-1, enable_version_counter=False)
         return fit_in(session, Module(), DataLoader(Stream(), 4), checkpoint, callbacks=[saves], **ACCUMULATES)
 
-    workers = FakeRun(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={0: 0, 5: 0}, replays={2: 0}).train(script, 3)
+    workers = FakeRun(lambda step: [7, 5] if step < 6 else [1, 9, 2], aborts={0: 0, 5: 0}, replays={2: 0}).train(
+        script, 3
+    )
     assert workers[0].validations == alone.validations
     workers += FakeRun(lambda _: [12]).train(lambda session: script(session, tmp_path / "step=6.ckpt"), 1)
     assert max(distance(module.state_dict(), alone.state_dict()) for module in workers) < 1e-5
@@ -345,7 +378,9 @@ def test_lightning_resumes_in_the_middle_of_an_epoch_from_the_first_machines_fil
     loader = DataLoader(torch.randn(41, 3), batch_size=4)
     whole = run(callbacks=[ModelCheckpoint(tmp_path, "{step}", every_n_train_steps=5, save_top_k=-1)])
     resumed = run([tmp_path / "step=5.ckpt", tmp_path / "missing.ckpt"])
-    assert sorted(resumed.steps) == sorted(whole.steps)[5:] and distance(resumed.state_dict(), whole.state_dict()) < 1e-5
+    assert (
+        sorted(resumed.steps) == sorted(whole.steps)[5:] and distance(resumed.state_dict(), whole.state_dict()) < 1e-5
+    )
 
 
 def test_lightning_follows_the_steps_that_other_workers_make(fit_in):
@@ -373,7 +408,11 @@ def test_a_newcomer_whose_first_epoch_ends_without_it_has_metrics_for_its_callba
             self.log("loss", 1.0)
 
     def leave_behind(backend, epoch, *limits):
-        return Pause(Reason.BEHIND, 1, run_epoch=1) if epoch == 0 and not backend.steps else usual(backend, epoch, *limits)
+        return (
+            Pause(Reason.BEHIND, 1, run_epoch=1)
+            if epoch == 0 and not backend.steps
+            else usual(backend, epoch, *limits)
+        )
 
     usual = SparseBackend.next
     monkeypatch.setattr(SparseBackend, "next", leave_behind)
@@ -385,7 +424,9 @@ def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_p
     from conftest import FORCE_SHARING, run_script
 
     monkeypatch.chdir(tmp_path)
-    done = run_script(pathlib.Path(__file__), options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "60,120"], cwd=tmp_path)
+    done = run_script(
+        pathlib.Path(__file__), options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "60,120"], cwd=tmp_path
+    )
     assert done.returncode == 0 and done.stdout.count("saved") == 1, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 24 and all(summary["steps"]) and not summary["failures"]

@@ -1,4 +1,7 @@
-"""Lightning's callbacks do in a run what they do alone, also on a worker that joins late. A live test runs this file as its script."""
+"""Lightning's callbacks do in a run what they do alone, also on a worker that joins late.
+
+A live test runs this file as its script.
+"""
 
 import os
 import pathlib
@@ -18,7 +21,8 @@ from torch.utils.data import DataLoader
 pytestmark = [pytest.mark.full, pytest.mark.filterwarnings("ignore::UserWarning")]
 
 fit_in = test_lightning.fit_in
-LOADER = DataLoader(torch.randn(16, 3, generator=torch.Generator().manual_seed(1)), batch_size=4)  # An epoch has 4 steps.
+# An epoch has 4 steps.
+LOADER = DataLoader(torch.randn(16, 3, generator=torch.Generator().manual_seed(1)), batch_size=4)
 
 
 class Backboned(Module):
@@ -140,7 +144,9 @@ def test_the_hooks_of_a_skipped_epoch_neither_save_nor_log_and_may_fail(fit_in, 
     monkeypatch.setattr(SparseBackend, "report", lambda _, effect, kind, *__: kinds.append(kind))
     options = dict(callbacks=[callbacks.LearningRateMonitor("epoch")], logger=Logger(), enable_checkpointing=False)
     fit_in(sparse_session(steps=range(8, 12)), Saving(), LOADER, **options)
-    assert {path.name for path in tmp_path.glob("*pt")} == {"2.pt", "2.ckpt"} and logs == [8] and "skipped_epoch" in kinds
+    assert (
+        {path.name for path in tmp_path.glob("*pt")} == {"2.pt", "2.ckpt"} and logs == [8] and "skipped_epoch" in kinds
+    )
 
 
 def test_a_timer_goes_on_from_the_time_of_the_replica(fit_in):
@@ -203,7 +209,10 @@ def test_a_run_resumes_in_the_epoch_in_which_a_callback_has_unfrozen_layers(tmp_
     assert run.returncode == 130, errors
     resumed = run_script(pathlib.Path(__file__), options=["-np", 1, "--resume", "latest"], cwd=tmp_path)
     assert resumed.returncode == 0, resumed.stderr
-    assert distance(torch.load(tmp_path / "model.pt"), fit(Backboned(), LOADER, **options_of("backbone")).state_dict()) < 1e-5
+    assert (
+        distance(torch.load(tmp_path / "model.pt"), fit(Backboned(), LOADER, **options_of("backbone")).state_dict())
+        < 1e-5
+    )
 
 
 if __name__ == "__main__":

@@ -77,30 +77,40 @@ def prometheus(folder, target):
 def test_tensorboard_and_prometheus_follow_a_run_that_loses_a_worker(tmp_path, options):
     (tmp_path / "train.py").write_text(SCRIPT)
     began = time.time()
-    options = ["-n", "2", "--step-floor-ms", "100", "--set", "cluster.restarts=0", *options]  # The killed worker stays away.
+    # The killed worker stays away.
+    options = ["-n", "2", "--step-floor-ms", "100", "--set", "cluster.restarts=0", *options]
     run = start_script("train.py", options=options, cwd=tmp_path, PACELINE_PAGE_TOKEN=TOKEN)
     with ended(run):
         target = found_in(run.stderr, r"watch the run at http://([^/]+)/")
         with prometheus(tmp_path, target) as query:
 
             def workers():
-                return {labels["worker"] for labels, _ in query('paceline_worker_time_seconds_total{state="computing"}')}
+                return {
+                    labels["worker"] for labels, _ in query('paceline_worker_time_seconds_total{state="computing"}')
+                }
 
             def metrics():
                 return {labels["name"]: value for labels, value in query("paceline_metric")}
 
             wait_for("two workers in Prometheus", lambda: workers() == {"0", "1"})
-            wait_for("the script's metrics", lambda: (seen := metrics()).get(ODD_NAME) == 0.25 and str(seen.get("broken")) == "nan")
+            wait_for(
+                "the script's metrics",
+                lambda: (seen := metrics()).get(ODD_NAME) == 0.25 and str(seen.get("broken")) == "nan",
+            )
             wait_for("a healthy run", lambda: query("paceline_up == 1") and query("paceline_steps_total > 0"))
             text = get(f"http://{target}/metrics?token={TOKEN}")
-            checked = subprocess.run([ROOT / ".venv/bin/promtool", "check", "metrics"], input=text, capture_output=True)
+            checked = subprocess.run(
+                [ROOT / ".venv/bin/promtool", "check", "metrics"], input=text, capture_output=True
+            )
             assert checked.returncode == 0, checked
 
             os.kill(int((tmp_path / "pid-1").read_text()), signal.SIGKILL)
             wait_for("the worker to disappear", lambda: workers() == {"0"})
             wait_for("its alert", lambda: query('paceline_alerts{kind="lost"} == 1'))
 
-        events = EventAccumulator(str(wait_for("the folder", lambda: sorted(tmp_path.glob("runs/*/tensorboard")))[0]), {"scalars": 0})
+        events = EventAccumulator(
+            str(wait_for("the folder", lambda: sorted(tmp_path.glob("runs/*/tensorboard")))[0]), {"scalars": 0}
+        )
 
         def losses():
             return events.Scalars("loss") if "loss" in events.Reload().Tags()["scalars"] else []

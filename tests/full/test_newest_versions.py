@@ -1,4 +1,7 @@
-"""The newest Python and PyTorch that Paceline supports. PyPI's build of that PyTorch has CUDA, and takes about 3 GB of downloads."""
+"""The newest Python and PyTorch that Paceline supports.
+
+PyPI's build of that PyTorch has CUDA, and takes about 3 GB of downloads.
+"""
 
 import importlib.metadata
 import subprocess
@@ -12,7 +15,16 @@ from paceline._base.versions import NEWEST_TORCH
 pytestmark = [pytest.mark.full, pytest.mark.xdist_group("newest_versions")]  # Two processes must not install at once.
 
 PYTHON = "3.14"
-PINNED = ["transformers", "accelerate", "lightning", "pytest", "pytest-timeout", "pytest-xdist", "cloudpickle", "nanobind-backend"]
+PINNED = [
+    "transformers",
+    "accelerate",
+    "lightning",
+    "pytest",
+    "pytest-timeout",
+    "pytest-xdist",
+    "cloudpickle",
+    "nanobind-backend",
+]
 # These files cover the private names of PyTorch, the patches, and the work of a step.
 UNIT_TESTS = ["audit", "compat", "group", "loaders", "losses", "parts", "replica", "rounding", "session"]
 
@@ -67,7 +79,9 @@ def programs():
     if not (folder / "bin/python").exists():
         create_environment(folder, f"python={PYTHON}")
     pins = [f"torch=={NEWEST_TORCH}.*", *(f"{name}=={importlib.metadata.version(name)}" for name in PINNED)]
-    subprocess.run([sys.executable, "-m", "uv", "pip", "install", "-q", "--python", folder / "bin/python", *pins], check=True)
+    subprocess.run(
+        [sys.executable, "-m", "uv", "pip", "install", "-q", "--python", folder / "bin/python", *pins], check=True
+    )
     return folder / "bin"
 
 
@@ -76,8 +90,12 @@ def test_an_unchanged_trainer_gives_the_weights_of_one_machine(programs, tmp_pat
     check_weights(script, programs, NEWEST_TORCH, tmp_path)
 
 
-@pytest.mark.parametrize("data, is_persistent", [("torch.randn(96, 4), shuffle=True", False), ("Stream()", True)], ids=["rows", "stream"])
-def test_a_loader_with_forkserver_gives_the_weights_of_one_machine(programs, tmp_path, monkeypatch, data, is_persistent):
+@pytest.mark.parametrize(
+    "data, is_persistent", [("torch.randn(96, 4), shuffle=True", False), ("Stream()", True)], ids=["rows", "stream"]
+)
+def test_a_loader_with_forkserver_gives_the_weights_of_one_machine(
+    programs, tmp_path, monkeypatch, data, is_persistent
+):
     monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"))
     check_weights(LOADER_PROCESSES.format(data=data, is_persistent=is_persistent), programs, NEWEST_TORCH, tmp_path)
 

@@ -17,5 +17,10 @@ def test_a_policy_of_ones_own_wins(monkeypatch):
     NotebookClient(notebook, timeout=300, resources={"metadata": {"path": os.getcwd()}}).execute()
     said = "".join(output.get("text", "") for cell in notebook.cells for output in cell.get("outputs", []))
     assert "The fastest is pairs." in said
-    pictures = [output for cell in notebook.cells for output in cell.get("outputs", []) if "image/png" in output.get("data", {})]
+    pictures = [
+        output
+        for cell in notebook.cells
+        for output in cell.get("outputs", [])
+        if "image/png" in output.get("data", {})
+    ]
     assert len(pictures) == 2

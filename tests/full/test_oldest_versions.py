@@ -1,4 +1,6 @@
-"""Trainers on the oldest Python, PyTorch and frameworks that Paceline supports. conda-forge has a small build of that PyTorch."""
+"""Trainers on the oldest Python, PyTorch and frameworks that Paceline supports. conda-forge has a small build of that
+PyTorch.
+"""
 
 import subprocess
 

@@ -66,7 +66,9 @@ LOOPS = ["plain", "trainer"]
 
 def run(folder, *words, floors="100", script=SCRIPT, options=NO_TAKEOVER):
     (folder / "train.py").write_text(script)
-    done = run_script("train.py", *words, options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", floors, *options], cwd=folder)
+    done = run_script(
+        "train.py", *words, options=["-n", 2, *FORCE_SHARING, "--step-floor-ms", floors, *options], cwd=folder
+    )
     assert done.returncode == 0, done.stderr
     return json.loads((folder / "runs/latest/summary.json").read_text()), done.stderr
 
@@ -83,8 +85,11 @@ def assert_weights_alone(folder, monkeypatch, *words):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, loop):
     summary, _ = run(tmp_path, loop, fault, start, noise)
-    is_too_late = (loop, start) == ("plain", "20") and fault != "value"  # The loop ends before a whole batch confirms the difference.
-    verdict, field, kind = ("unchecked", "unchecked", "slicing") if is_too_late else ("different", "differences", FAULTS[fault])
+    # The loop ends before a whole batch confirms the difference.
+    is_too_late = (loop, start) == ("plain", "20") and fault != "value"
+    verdict, field, kind = (
+        ("unchecked", "unchecked", "slicing") if is_too_late else ("different", "differences", FAULTS[fault])
+    )
     assert summary["verdict"] == verdict and summary["audits"]["passed"] >= 1
     (text,) = (reason["text"] for reason in summary[field] if reason["kind"] == kind)
     first, last = map(int, re.search(r"Steps (\d+) to (\d+) are in doubt", text).groups())
@@ -94,16 +99,20 @@ def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, l
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_from_the_first_step_harms_nothing(tmp_path, monkeypatch, fault, loop):
-    # The fastest worker trains the whole steps. On a busy machine an equal worker may seem faster, and the main script then skips steps.
+    # The fastest worker trains the whole steps. On a busy machine an equal worker may seem faster, and the main script
+    # then skips steps.
     summary, said = run(tmp_path, loop, fault, "1", "none", floors="100,250")
     assert summary["audits"] == {"passed": 0, "failed": 1} and "each step stays whole" in said
     assert summary["verdict"] == ("unchecked" if fault == "value" else "same")
-    if (fault, loop) != ("value", "plain"):  # There the other worker trains one step, while the main one makes its reading.
+    # There the other worker trains one step, while the main one makes its reading.
+    if (fault, loop) != ("value", "plain"):
         assert_weights_alone(tmp_path, monkeypatch, loop, fault, "1", "none")
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-@pytest.mark.parametrize(("loss", "noise"), [("usual", "none"), ("schedule", "none"), ("usual", "dropout"), ("usual", "norm")])
+@pytest.mark.parametrize(
+    ("loss", "noise"), [("usual", "none"), ("schedule", "none"), ("usual", "dropout"), ("usual", "norm")]
+)
 def test_a_control_passes_all_audits(tmp_path, monkeypatch, loss, noise, loop):
     summary, _ = run(tmp_path, loop, loss, "1", noise)
     assert summary["audits"]["passed"] >= 2 and not summary["audits"]["failed"]
@@ -112,7 +121,8 @@ def test_a_control_passes_all_audits(tmp_path, monkeypatch, loss, noise, loop):
         assert_weights_alone(tmp_path, monkeypatch, loop, loss, "1", noise)
 
 
-# Worker 1 stands still from step FIRST until the main worker has begun step LAST, so only a takeover lets the run go on.
+# Worker 1 stands still from step FIRST until the main worker has begun step LAST, so only a takeover lets the run go
+# on.
 STALL = """
 import pathlib, time
 
@@ -129,7 +139,10 @@ STALLS = {"brief": (30, 34), "lasting": (30, 60), "final": (55, 60)}  # A plain 
 
 
 def run_with_takeover(folder, stall, *words):
-    """The loop counts nothing itself. Otherwise each takeover would give a doubt, and hide a fault that the audits have missed."""
+    """The loop counts nothing itself.
+
+    Otherwise each takeover would give a doubt, and hide a fault that the audits have missed.
+    """
     script = SCRIPT.replace("optimizer, loader)", "optimizer, loader, depends_on_iteration_count=False)")
     script = script.replace('if loop == "plain":', f'FIRST, LAST = {STALLS[stall]}{STALL}if loop == "plain":')
     summary, _ = run(folder, *words, script=script, options=[])

@@ -49,7 +49,10 @@ print("steps:", trainer.state.global_step)
 
 class LocalCluster(Cluster):
     def add_node(self, **options):
-        """A node deletes the job's folder before it unpacks it. Real nodes share no disk, so each one gets its own place."""
+        """A node deletes the job's folder before it unpacks it.
+
+        Real nodes share no disk, so each one gets its own place.
+        """
         return super().add_node(runtime_env_dir_name=f"resources-{uuid.uuid4().hex[:8]}", **options)
 
 
@@ -65,7 +68,10 @@ def cluster(monkeypatch, tmp_path):
 
 
 def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp_path, monkeypatch):
-    nodes = {str(node.all_processes["raylet"][0].process.pid): node for node in [cluster.add_node(num_cpus=1) for _ in range(3)]}
+    nodes = {
+        str(node.all_processes["raylet"][0].process.pid): node
+        for node in [cluster.add_node(num_cpus=1) for _ in range(3)]
+    }
     project = tmp_path / "project"
     (project / "train.py").write_text(PROGRAM)
     torch.save([{"x": row[:8], "labels": row[8:]} for row in torch.randn(1200, 9)], project / "rows.pt")
@@ -93,7 +99,9 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     trained = safetensors.torch.load((project / "out/model.safetensors").read_bytes())
     monkeypatch.chdir(project)
     monkeypatch.setattr(sys, "argv", ["train.py", str(tmp_path), output.split("steps:")[1].split()[0]])
-    torch.testing.assert_close(trained, dict(runpy.run_path("train.py")["trainer"].model.state_dict()), atol=1e-5, rtol=0)
+    torch.testing.assert_close(
+        trained, dict(runpy.run_path("train.py")["trainer"].model.state_dict()), atol=1e-5, rtol=0
+    )
 
 
 def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
@@ -117,7 +125,11 @@ def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
         launched_models.check(run.communicate(timeout=DEADLINE)[0], workers=3)
     finally:
         run.kill()
-    assert run.returncode == 0 and (project / "runs/latest/checkpoints/final.safetensors").exists() and (project / "mine.html").exists()
+    assert (
+        run.returncode == 0
+        and (project / "runs/latest/checkpoints/final.safetensors").exists()
+        and (project / "mine.html").exists()
+    )
 
 
 def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, tmp_path, monkeypatch):
@@ -148,17 +160,25 @@ def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, t
     cluster.add_node(num_cpus=2)
     torch.save(torch.ones(8, 1), tmp_path / "project/rows.pt")
     ray.init(address=cluster.address, runtime_env={"working_dir": str(tmp_path / "project")})
-    (result,) = ray.tune.Tuner(trial, param_space={"lr": 0.1}, run_config=ray.tune.RunConfig(storage_path=str(tmp_path / "tune"))).fit()
+    (result,) = ray.tune.Tuner(
+        trial, param_space={"lr": 0.1}, run_config=ray.tune.RunConfig(storage_path=str(tmp_path / "tune"))
+    ).fit()
     assert not result.error
     folder = tmp_path / result.metrics["folder"]
     weights, padding = torch.load(tmp_path / "loaded/deep/model.gz")
-    assert weights["bias"] == result.metrics["bias"] == safetensors.torch.load_file(folder / "checkpoints/final.safetensors")["bias"]
+    assert (
+        weights["bias"]
+        == result.metrics["bias"]
+        == safetensors.torch.load_file(folder / "checkpoints/final.safetensors")["bias"]
+    )
     assert padding.equal(torch.arange(3_000_000))
     assert os.listdir(folder / "files") == ["out"] and not (folder / "owner.key").exists()
 
     monkeypatch.setattr("paceline._launch.ray_cluster._NOTICE_SECONDS", 0.1)
     with pytest.raises(ray.train.TrainingFailedError, match=r"placed 0 of 1 workers.*GPU.*join_timeout"):
-        Trainer(print, resources={"GPU": 1}, storage_path=tmp_path, options=["--set", "cluster.join_timeout=0.3"]).fit()
+        Trainer(
+            print, resources={"GPU": 1}, storage_path=tmp_path, options=["--set", "cluster.join_timeout=0.3"]
+        ).fit()
 
 
 def test_a_uri_never_becomes_a_local_folder():

@@ -13,7 +13,10 @@ pytestmark = pytest.mark.full
 
 
 def with_transformers():
-    """A search prunes its second trial. Then an early model is the best one, and the last training freezes a part of it."""
+    """A search prunes its second trial.
+
+    Then an early model is the best one, and the last training freezes a part of it.
+    """
     import optuna
     from test_trainer import make_trainer
 
@@ -31,7 +34,9 @@ def with_transformers():
     sampler = optuna.samplers.RandomSampler(paceline.rank())
     best = trainer.hyperparameter_search(space, n_trials=2, backend="optuna", sampler=sampler, pruner=Pruner())
     yield torch.tensor(best.objective)
-    trainer = paceline.prepare(make_trainer("out", load_best_model_at_end=True, greater_is_better=True, **options, **best.hyperparameters))
+    trainer = paceline.prepare(
+        make_trainer("out", load_best_model_at_end=True, greater_is_better=True, **options, **best.hyperparameters)
+    )
     for number in range(2):
         loss = trainer.train().training_loss
         assert number or trainer.state.best_global_step == 4
@@ -60,7 +65,9 @@ def with_lightning():
     module.net = torch.nn.Sequential(torch.nn.Linear(4, 4).requires_grad_(False), torch.nn.Linear(4, 4))
     for limits in ([2, 3], [1]):
         logger = lightning.pytorch.loggers.CSVLogger(".", version=paceline.rank())
-        trainer = lightning.Trainer(strategy=Strategy(), max_epochs=1, logger=logger, enable_progress_bar=False, accelerator="cpu")
+        trainer = lightning.Trainer(
+            strategy=Strategy(), max_epochs=1, logger=logger, enable_progress_bar=False, accelerator="cpu"
+        )
         for trainer.fit_loop.max_epochs in limits:
             trainer.fit(module, loader)
         module.load_state_dict(torch.load(trainer.checkpoint_callback.best_model_path)["state_dict"])

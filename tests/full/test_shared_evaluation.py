@@ -1,4 +1,7 @@
-"""The workers divide a Trainer's evaluations, and its metrics are those of one machine. The live test runs this file as its script."""
+"""The workers divide a Trainer's evaluations, and its metrics are those of one machine.
+
+The live test runs this file as its script.
+"""
 
 import collections
 import functools
@@ -18,15 +21,25 @@ pytestmark = pytest.mark.full
 
 
 def make(folder, samples=11, steps=2):
-    """Returns a trainer that evaluates in the middle and after its last step. Its metric depends on the order of the samples."""
-    trainer = make_trainer(folder, 200, max_steps=2 * steps, eval_steps=steps, per_device_eval_batch_size=2, save_strategy="no")
+    """Returns a trainer that evaluates in the middle and after its last step.
+
+    Its metric depends on the order of the samples.
+    """
+    trainer = make_trainer(
+        folder, 200, max_steps=2 * steps, eval_steps=steps, per_device_eval_batch_size=2, save_strategy="no"
+    )
     trainer.eval_dataset = trainer.train_dataset[:samples]
     trainer.compute_metrics = lambda output: {"ordered": float(abs(output.predictions[:, 1]).cumsum().mean())}
     return trainer
 
 
 def metrics(history):
-    pairs = (((entry["step"], name), value) for entry in history for name, value in entry.items() if name.startswith("eval_"))
+    pairs = (
+        ((entry["step"], name), value)
+        for entry in history
+        for name, value in entry.items()
+        if name.startswith("eval_")
+    )
     return {key: value for key, value in pairs if not key[1].endswith(("_runtime", "_per_second"))}
 
 
@@ -64,7 +77,10 @@ def other_data(trainer, rank):
 
 
 def swapped_weights(trainer, rank):
-    weight, swap = next(weight for weight in trainer.model.parameters() if weight.requires_grad), transformers.TrainerCallback()
+    weight, swap = (
+        next(weight for weight in trainer.model.parameters() if weight.requires_grad),
+        transformers.TrainerCallback(),
+    )
 
     def scale(factor, is_due):
         weight.data *= factor if is_due and rank == 0 else 1
@@ -81,14 +97,19 @@ def random_model(trainer, rank):
 
 def collecting_model(trainer, rank):
     layer = trainer.model.transformer.drop
-    layer.rows, layer.forward = [], lambda values: values if layer.training else layer.rows.append(len(values)) or values
+    layer.rows, layer.forward = (
+        [],
+        lambda values: values if layer.training else layer.rows.append(len(values)) or values,
+    )
     trainer.compute_metrics = lambda _: {"rows": sum(layer.rows)}
 
 
 def damaged_messages(trainer, rank):
     if rank:
         usual = trainer.prediction_step
-        trainer.prediction_step = functools.wraps(usual)(lambda *args: (usual(*args)[0], usual(*args)[1][None], usual(*args)[2]))
+        trainer.prediction_step = functools.wraps(usual)(
+            lambda *args: (usual(*args)[0], usual(*args)[1][None], usual(*args)[2])
+        )
 
 
 def metric_of_labels(trainer, rank):
@@ -98,7 +119,9 @@ def metric_of_labels(trainer, rank):
 def changed_labels(trainer, rank):
     metric_of_labels(trainer, rank)
     usual = trainer.model.forward
-    trainer.model.forward = functools.wraps(usual)(lambda labels, **inputs: usual(labels=labels.clamp_(max=9), **inputs))
+    trainer.model.forward = functools.wraps(usual)(
+        lambda labels, **inputs: usual(labels=labels.clamp_(max=9), **inputs)
+    )
 
 
 SHARED = [two_data_sets, like_trl, metric_of_labels]
@@ -118,7 +141,9 @@ def test_the_main_worker_takes_only_results_that_equal_its_own(tmp_path, run, ch
 
 
 @pytest.mark.parametrize("has_metrics", [False, True])
-def test_a_helper_sends_no_labels_and_only_the_outputs_that_its_own_script_needs(tmp_path, run, monkeypatch, has_metrics):
+def test_a_helper_sends_no_labels_and_only_the_outputs_that_its_own_script_needs(
+    tmp_path, run, monkeypatch, has_metrics
+):
     from fake_run import FakeBackend
     from paceline._adapters.evaluation_checks import output_bytes
 
@@ -129,10 +154,14 @@ def test_a_helper_sends_no_labels_and_only_the_outputs_that_its_own_script_needs
         train(trainer, session, ignore_keys_for_eval=["past_key_values"])
 
     sent, usual = [], FakeBackend.send_evaluation
-    monkeypatch.setattr(FakeBackend, "send_evaluation", lambda self, tree: sent.append(tree[1].get("outputs")) or usual(self, tree))
+    monkeypatch.setattr(
+        FakeBackend, "send_evaluation", lambda self, tree: sent.append(tree[1].get("outputs")) or usual(self, tree)
+    )
     run.train(script, 2)
     results = [outputs for outputs in sent if outputs]
-    assert results and all(output_bytes(labels) == 0 and (logits is not None) == has_metrics for _, logits, labels in results)
+    assert results and all(
+        output_bytes(labels) == 0 and (logits is not None) == has_metrics for _, logits, labels in results
+    )
     assert any(seconds for _, seconds in run.saved) == has_metrics
 
 
@@ -172,10 +201,12 @@ def test_a_worker_that_is_killed_in_an_evaluation_changes_no_metric(tmp_path):
 
 
 def main():
-    """Worker 2 dies in the first evaluation. The main worker stops in its first batch until each helper has sent a result.
+    """Worker 2 dies in the first evaluation.
 
-    A helper must have shared the step before. With --split-batches on, each worker gets a part of its first ten steps. Later a worker that
-    seems slow on a busy machine may sit out, so the training must not be longer.
+    The main worker stops in its first batch until each helper has sent a result.
+
+    A helper must have shared the step before. With --split-batches on, each worker gets a part of its first ten steps.
+    Later a worker that seems slow on a busy machine may sit out, so the training must not be longer.
     """
     from conftest import wait_for
 

@@ -13,7 +13,9 @@ pytestmark = pytest.mark.full
 
 EXAMPLE = ROOT / "examples/library"
 PAGE = (ROOT / "docs/how-to/cpp-library.md").read_text()
-NO_LIBRARIES = [f"-DCMAKE_DISABLE_FIND_PACKAGE_{name}=ON" for name in ("OpenSSL", "ZLIB", "nlohmann_json", "CLI11", "GTest")]
+NO_LIBRARIES = [
+    f"-DCMAKE_DISABLE_FIND_PACKAGE_{name}=ON" for name in ("OpenSSL", "ZLIB", "nlohmann_json", "CLI11", "GTest")
+]
 NO_EIGEN = "-DCMAKE_DISABLE_FIND_PACKAGE_Eigen3=ON"
 # This project has its own tests, an older standard, and targets whose names our own build uses too.
 PARENT = f"""
@@ -76,7 +78,10 @@ def test_a_project_without_libtorch_trains_its_own_gradient_on_two_hosts(tmp_pat
     run("cmake", "--install", BUILD, "--prefix", prefix)
     shutil.copytree(ROOT / "examples/own_gradient", project)
     source = project / "worker.cc"
-    check = '  if (run.arguments != std::vector<std::string>{"--own", "a b"}) throw std::runtime_error("wrong arguments");\n'
+    check = (
+        '  if (run.arguments != std::vector<std::string>{"--own", '
+        '"a b"}) throw std::runtime_error("wrong arguments");\n'
+    )
     source.write_text(source.read_text().replace("  char comma;", f"{check}  char comma;"))
     run("cmake", "-G", "Ninja", "-B", "build", f"-DCMAKE_PREFIX_PATH={prefix}", NO_EIGEN, cwd=project)
     run("cmake", "--build", "build", cwd=project)
@@ -86,19 +91,32 @@ def test_a_project_without_libtorch_trains_its_own_gradient_on_two_hosts(tmp_pat
     paceline, inputs = prefix / "bin/paceline", ["--data", "points.csv", "--", "build/my_worker", "--own", "a b"]
     with pytest.raises(AssertionError, match="the program threw an exception: wrong arguments"):
         run(paceline, "train", "run.toml", *inputs[:-1], cwd=project)
-    first = hosts.start(0, project, paceline, "train", "run.toml", "--open", "--min-machines", 2, "--sync", "bsp", *inputs)
+    first = hosts.start(
+        0, project, paceline, "train", "run.toml", "--open", "--min-machines", 2, "--sync", "bsp", *inputs
+    )
     key = wait_for("an invitation", lambda: re.search(r"paceline join (\S+) ", (project / "err").read_text()))[1]
     hosts.run(1, paceline, "join", key, *inputs, cwd=tmp_path / "1")
     assert first.wait(DEADLINE) == 0, (project / "err").read_text()
     steps = json.loads((project / "runs/latest/summary.json").read_text())["steps"]
     assert len(steps) == 3 and min(steps) > 0
-    assert load_file(project / "runs/latest/checkpoints/final.safetensors")["parameters"] == pytest.approx([2, -3, 1], abs=0.01)
+    assert load_file(project / "runs/latest/checkpoints/final.safetensors")["parameters"] == pytest.approx(
+        [2, -3, 1], abs=0.01
+    )
 
 
 def test_a_project_of_its_own_brings_its_own_policy(tmp_path):
     prefix = tmp_path / "prefix"
     run("cmake", "--install", BUILD, "--prefix", prefix)
-    run("cmake", "-G", "Ninja", "-S", ROOT / "examples" / "policies", "-B", tmp_path / "own", f"-DCMAKE_PREFIX_PATH={prefix}")
+    run(
+        "cmake",
+        "-G",
+        "Ninja",
+        "-S",
+        ROOT / "examples" / "policies",
+        "-B",
+        tmp_path / "own",
+        f"-DCMAKE_PREFIX_PATH={prefix}",
+    )
     run("cmake", "--build", tmp_path / "own")
     assert "the contract is kept" in run(tmp_path / "own" / "try_quorum")
 
@@ -126,7 +144,11 @@ def test_the_algorithms_build_inside_another_project_and_install_from_there(tmp_
 
 def test_the_algorithms_alone_are_three_libraries(tmp_path):
     run("cmake", "-G", "Ninja", "-S", ROOT, "-B", tmp_path, "-DPACELINE_RUNTIME=OFF", *NO_LIBRARIES)
-    assert set(re.findall(r"libpaceline_(\w+)\.a", (tmp_path / "build.ninja").read_text())) == {"base", "sync", "coding"}
+    assert set(re.findall(r"libpaceline_(\w+)\.a", (tmp_path / "build.ninja").read_text())) == {
+        "base",
+        "sync",
+        "coding",
+    }
     assert "PACELINE_TORCH_INCLUDE" not in (tmp_path / "CMakeCache.txt").read_text()
 
 

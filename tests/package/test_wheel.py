@@ -28,7 +28,8 @@ def run(*command, **options):
 
 def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     run(ROOT / "tools/wheel", tmp_path)
-    # auditwheel chooses this tag only if Rocky 9 has each version of a symbol. Newer systems than Debian 12 add versions of their own.
+    # auditwheel chooses this tag only if Rocky 9 has each version of a symbol. Newer systems than Debian 12 add
+    # versions of their own.
     if platform.libc_ver()[1] <= "2.36":
         assert "manylinux_2_34" in next(tmp_path.glob("*.whl")).name
     run(sys.executable, "-m", "venv", tmp_path / "venv")
@@ -38,7 +39,9 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
 
     # The laboratory and dense C++ models need no PyTorch.
     demo = [ROOT / "examples/demo.toml", "--set", "train.samples=640"]
-    refused = subprocess.run([paceline, "train", *demo, "--set", "model.name=cnn"], capture_output=True, text=True, cwd=tmp_path, env=bare)
+    refused = subprocess.run(
+        [paceline, "train", *demo, "--set", "model.name=cnn"], capture_output=True, text=True, cwd=tmp_path, env=bare
+    )
     assert refused.returncode == 5 and "make build" in refused.stderr
     (tmp_path / "table.csv").write_text("x,size\n" + "1,small\n9,large\n" * 50)
     for words, expected in [
@@ -59,7 +62,11 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
         assert library.name.partition("-")[0] in notice
     # `run --on` sends all that the wheel has installed.
     sent = run(
-        tmp_path / "venv/bin/python", "-c", "from paceline._launch.ssh.packages import paceline; print(*paceline())", cwd=tmp_path, env=bare
+        tmp_path / "venv/bin/python",
+        "-c",
+        "from paceline._launch.ssh.packages import paceline; print(*paceline())",
+        cwd=tmp_path,
+        env=bare,
     )
     for name in ["paceline/bin/paceline ", "paceline/libpaceline_worker.so", "paceline.libs/libssl", "NOTICE"]:
         assert name in sent

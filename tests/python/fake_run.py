@@ -49,7 +49,10 @@ def tally(ballots):
     certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in ballots)
     source, value = max((vote.scheduler_source, vote.scheduler_value) for _, vote in ballots)
     vetoes, resends = any(vote.vetoes_repeat for vote in votes), any(vote.needs_resend for vote in votes)
-    return Tally(Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, source, value), skips_differ)
+    return Tally(
+        Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, source, value),
+        skips_differ,
+    )
 
 
 def judge(whole, *parts):
@@ -58,7 +61,9 @@ def judge(whole, *parts):
     def adds_up(field, is_sum=False):
         for reference, *entries in zip(whole.entries, *(part.entries for part in parts)):
             total = sum(entry[0] for entry in entries)
-            terms = torch.stack([numbers(entry[field]) * (1 if is_sum else entry[0] / total) for entry in entries if entry[0]])
+            terms = torch.stack(
+                [numbers(entry[field]) * (1 if is_sum else entry[0] / total) for entry in entries if entry[0]]
+            )
             if not (terms.sum(0) - numbers(reference[field])).norm() <= parts[0].tolerance * terms.abs().sum(0).norm():
                 return False
         return True
@@ -66,7 +71,9 @@ def judge(whole, *parts):
     def numbers(values):
         return torch.tensor([torch.nan if value is None else value for value in values], dtype=torch.float64)
 
-    if not all(part.entries and part.draws == whole.draws for part in parts) or not any(any(entry[1]) for entry in whole.entries):
+    if not all(part.entries and part.draws == whole.draws for part in parts) or not any(
+        any(entry[1]) for entry in whole.entries
+    ):
         return AuditResult.UNDECIDED
     if not adds_up(2):
         return AuditResult.DIFFERS
@@ -74,21 +81,26 @@ def judge(whole, *parts):
 
 
 class FakeRun:
-    """Makes exact steps. `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
+    """Makes exact steps.
 
-    `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only replays it.
-    With `background_audit`, the other workers make an audit before they join. With `audit`, all make one in the first steps.
-    `calibrations` is the number of those that the others make before they join.
+    `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
+
+    `aborts` maps a step to the exchange that fails in its first try. `replays` maps a step to the worker that only
+    replays it. With `background_audit`, the other workers make an audit before they join. With `audit`, all make one
+    in the first steps. `calibrations` is the number of those that the others make before they join.
     """
 
-    def __init__(self, shares, aborts=(), replays=(), background_audit=False, audit=False, exact=False, calibrations=0):
+    def __init__(
+        self, shares, aborts=(), replays=(), background_audit=False, audit=False, exact=False, calibrations=0
+    ):
         self.exact, self.calibrations, self.calibrated = exact, calibrations, []
         self.background_audit, self.audit, self.rule, self.projections = background_audit, audit, PartRule(), {}
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
         self.costs, self.saved, self.inboxes = [], [], collections.defaultdict(list)
-        self.shares_evaluations = False  # If it is set, a helper does all its tasks as soon as the main worker has sent them.
+        # If it is set, a helper does all its tasks as soon as the main worker has sent them.
+        self.shares_evaluations = False
         self.baton = threading.Condition()
         self.snapshots, self.vectors, self.offsets, self.errors = {}, {}, [], []
 
@@ -156,7 +168,11 @@ class FakeBackend:
 
     def __init__(self, run, setup, enrollment, replica):
         self.run, self.rank, self.replica = run, setup.settings.rank, replica
-        self.units, self.can_add_dry_runs, grain = enrollment.units, enrollment.auditing.can_add_dry_runs, enrollment.grain
+        self.units, self.can_add_dry_runs, grain = (
+            enrollment.units,
+            enrollment.auditing.can_add_dry_runs,
+            enrollment.grain,
+        )
         size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.least))
         cut = max(enrollment.least, size // 3)
         self.tasks = [AuditTask(0, 0, size), AuditTask(1, 0, cut), AuditTask(2, cut, size)]
@@ -176,7 +192,10 @@ class FakeBackend:
         if self.rank and self.calibrations < run.calibrations:
             self.calibrations += 1
             return Pause(
-                Reason.CALIBRATE, 0, rule=run.rule, audit=Audit(tasks=[AuditTask(0, 0, 2), AuditTask(1, 0, 4), AuditTask(2, 0, 2)])
+                Reason.CALIBRATE,
+                0,
+                rule=run.rule,
+                audit=Audit(tasks=[AuditTask(0, 0, 2), AuditTask(1, 0, 4), AuditTask(2, 0, 2)]),
             )
         if not self.is_in:
             run.wait(lambda: self.step in run.snapshots)
@@ -192,7 +211,11 @@ class FakeBackend:
             run.main_step = self.step
         elif self.replica.framework:
             self.await_main(self.step)
-        if self.rank == 0 and not self.tries and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1))):
+        if (
+            self.rank == 0
+            and not self.tries
+            and (self.step == 0 or len(run.shares(self.step)) > len(run.shares(self.step - 1)))
+        ):
             run.snapshots[self.step] = epoch, self.replica.snapshot(self.step), self.replica.weights()
         if self.step < len(orders := self.audit_orders()):
             trainer, tasks = orders[self.step]
@@ -226,7 +249,9 @@ class FakeBackend:
             shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
         mode = "alone" if self.run.background_audit and len(shares) == 1 else "exact"
-        return Assignment(step, mode, [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule)
+        return Assignment(
+            step, mode, [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule
+        )
 
     def upcoming(self, after):
         return (self.assignment(step, after.step) for step in itertools.count(after.step + 1))
@@ -245,7 +270,11 @@ class FakeBackend:
 
     def await_main(self, step):
         run = self.run
-        run.wait(lambda: run.inboxes[self.rank] or run.main_step >= step or (run.decisions and run.decisions.ending is not None))
+        run.wait(
+            lambda: (
+                run.inboxes[self.rank] or run.main_step >= step or (run.decisions and run.decisions.ending is not None)
+            )
+        )
         has_tasks = bool(run.inboxes[self.rank])
         if run.decisions:
             self.replica.take_decisions(states.pack(vars(run.decisions)))
@@ -300,7 +329,12 @@ class FakeBackend:
 
     def tally(self):
         last = self.step, self.exchanges - 1
-        return tally([(weight, self.run.votes.get((*last, rank), Vote())) for rank, (weight, _) in self.run.vectors[last].items()])
+        return tally(
+            [
+                (weight, self.run.votes.get((*last, rank), Vote()))
+                for rank, (weight, _) in self.run.vectors[last].items()
+            ]
+        )
 
     def ready(self, offset, weight):
         self.run.offsets.append(offset)
@@ -322,7 +356,10 @@ class FakeBackend:
 
 
 class SparseBackend:
-    """Gives one worker these whole steps, as if others made the rest. It also gives one extra window before the step `extra_before`."""
+    """Gives one worker these whole steps, as if others made the rest.
+
+    It also gives one extra window before the step `extra_before`.
+    """
 
     replicates = True
 
@@ -363,18 +400,25 @@ class SparseBackend:
 
 
 def sparse_session(steps, extra_before=None, **settings):
-    return Session(Settings(**settings), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units))
+    return Session(
+        Settings(**settings), lambda setup, enrollment, replica: SparseBackend(steps, extra_before, enrollment.units)
+    )
 
 
 def successor_session(monkeypatch, steps, record, promoted_at):
-    """The worker makes all steps. It has this record of decisions, and becomes the main one while it waits for a step."""
+    """The worker makes all steps.
+
+    It has this record of decisions, and becomes the main one while it waits for a step.
+    """
 
     def connect(setup, enrollment, replica):
         replica.decisions = record
         return SparseBackend(range(steps), None, enrollment.units)
 
     session = Session(Settings(), connect)
-    monkeypatch.setattr(Settings, "is_main_now", property(lambda _: session.has_joined and session.backend.step >= promoted_at))
+    monkeypatch.setattr(
+        Settings, "is_main_now", property(lambda _: session.has_joined and session.backend.step >= promoted_at)
+    )
     return session
 
 
@@ -395,4 +439,7 @@ class Heard:
 
     def means(self, name):
         steps = sorted(self.values[name].items())
-        return {step: sum(value * weight for value, weight in pairs) / sum(weight for _, weight in pairs) for step, pairs in steps}
+        return {
+            step: sum(value * weight for value, weight in pairs) / sum(weight for _, weight in pairs)
+            for step, pairs in steps
+        }

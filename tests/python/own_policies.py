@@ -81,7 +81,10 @@ class BSP(Policy):
         decision = Decision(
             [sorted(self.pushes)],
             release=sorted(self.waiting),
-            reason=f"barrier of superstep {self.superstep}: the mean of {len(self.pushes)} pushes, {len(self.waiting)} workers go on",
+            reason=(
+                f"barrier of superstep {self.superstep}: the mean of {len(self.pushes)} pushes, "
+                f"{len(self.waiting)} workers go on"
+            ),
         )
         self.computing, self.waiting, self.pushes = self.waiting, set(), []
         self.superstep += 1

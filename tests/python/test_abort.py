@@ -63,7 +63,10 @@ class Stateful:
         model = nn.ModuleList([nn.Linear(3, 2), nn.Linear(2, 1), nn.InstanceNorm1d(1, track_running_stats=True)])
         loader = DataLoader(Drawn() if self.place else torch.randn(32, 3), 8)
         optimizers = [torch.optim.Adam(layer.parameters(), 0.1) for layer in model[:2]]
-        scheduler, scaler = torch.optim.lr_scheduler.StepLR(optimizers[0], 1, 0.8), torch.amp.GradScaler("cpu", growth_interval=2)
+        scheduler, scaler = (
+            torch.optim.lr_scheduler.StepLR(optimizers[0], 1, 0.8),
+            torch.amp.GradScaler("cpu", growth_interval=2),
+        )
         if session:
             session.add(model, *optimizers, scheduler, scaler)
             LoaderLoop(session, loader, 1)
@@ -82,13 +85,20 @@ class Stateful:
                 if number == self.stops_at:
                     break
                 list(DataLoader([0]) if not self.place else [])  # This draws a seed.
-        return model.state_dict(), [optimizer.state_dict()["state"] for optimizer in optimizers], scheduler.last_epoch, scaler.state_dict()
+        return (
+            model.state_dict(),
+            [optimizer.state_dict()["state"] for optimizer in optimizers],
+            scheduler.last_epoch,
+            scaler.state_dict(),
+        )
 
 
 @pytest.mark.filterwarnings("ignore:.*lr_scheduler.step")
 @pytest.mark.parametrize("place", range(3))
 def test_only_a_commit_moves_the_state(place):
-    assert_as_alone(Stateful(place), FakeRun(lambda _: [5, 3], {0: 0, 2: 0, 3: 0, 4: 1, 6: 0, 7: 0}, replays={2: 1, 4: 1, 5: 0}))
+    assert_as_alone(
+        Stateful(place), FakeRun(lambda _: [5, 3], {0: 0, 2: 0, 3: 0, 4: 1, 6: 0, 7: 0}, replays={2: 1, 4: 1, 5: 0})
+    )
 
 
 def test_an_abort_restores_the_generators():

@@ -1,4 +1,6 @@
-"""The workers' projections add up if the parts of a batch do, and an audit changes neither the training nor a loop's count."""
+"""The workers' projections add up if the parts of a batch do, and an audit changes neither the training nor a loop's
+count.
+"""
 
 import numpy
 import pytest
@@ -129,14 +131,18 @@ def inner_gradient(model, x):
     return total(model, x + inner)
 
 
-def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processes=0, backward=None, hook=None, **options):
+def train(
+    session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processes=0, backward=None, hook=None, **options
+):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(8, 16), layer(), nn.Linear(16, 8))
     optimizer = torch.optim.SGD(model.parameters(), 0.01, momentum=0.9)
     if hook:
         optimizer.register_step_post_hook(lambda *_: hook(model))
     shuffles = not isinstance(data, Streamed)
-    loader = DataLoader(data or TensorDataset(X), 16, shuffles, generator=torch.Generator().manual_seed(2), num_workers=processes)
+    loader = DataLoader(
+        data or TensorDataset(X), 16, shuffles, generator=torch.Generator().manual_seed(2), num_workers=processes
+    )
     if session:
         session.add(model, optimizer)
         session.configure(**options)
@@ -156,7 +162,11 @@ def train(session, loss=mean, layer=nn.Tanh, data=None, accumulation=1, processe
 
 def audit(kind="in_steps", **script):
     in_background = kind == "background"
-    run = FakeRun(lambda step: [16] if step < 3 and in_background else [10, 6], background_audit=in_background, audit=not in_background)
+    run = FakeRun(
+        lambda step: [16] if step < 3 and in_background else [10, 6],
+        background_audit=in_background,
+        audit=not in_background,
+    )
     return run, run.train(lambda session: train(session, **script), 2)
 
 
@@ -186,7 +196,11 @@ def test_a_calibration_that_moves_an_average_needs_a_restore(monkeypatch):
 
     def script(session):
         session.add_average([average := torch.zeros(2, 2)])
-        train(session, backward=lambda loss, _: (loss.backward(), average.add_(session.should_step())), depends_on_iteration_count=False)
+        train(
+            session,
+            backward=lambda loss, _: (loss.backward(), average.add_(session.should_step())),
+            depends_on_iteration_count=False,
+        )
 
     orders, usual = [Pause(Reason.CALIBRATE, 2, audit=Audit(tasks=[AuditTask(0, 0, 2)]))], FakeBackend.next
     monkeypatch.setattr(FakeBackend, "next", next_or_calibration)
@@ -202,7 +216,9 @@ def noisy():
 def test_batch_norm_needs_fewer_samples_of_larger_images(side, min_part):
     def images():
         norms = [nn.BatchNorm2d(16) for _ in range(4)]
-        return nn.Sequential(nn.Unflatten(1, (16, 1, 1)), nn.Upsample(side), *norms, nn.AdaptiveAvgPool2d(1), nn.Flatten())
+        return nn.Sequential(
+            nn.Unflatten(1, (16, 1, 1)), nn.Upsample(side), *norms, nn.AdaptiveAvgPool2d(1), nn.Flatten()
+        )
 
     def script(session):
         train(session, layer=images)
@@ -222,7 +238,10 @@ def attention():
     [
         ({"layer": noisy, "data": Augmented(X)}, AuditResult.MEAN),
         ({"data": Augmented(X), "processes": 1}, AuditResult.MEAN),
-        ({"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)}, AuditResult.MEAN),
+        (
+            {"layer": attention, "loss": lambda model, x: checkpoint(mean, model, x, use_reentrant=False)},
+            AuditResult.MEAN,
+        ),
         ({"data": PrivatelyAugmented(X), "kind": "background"}, AuditResult.MEAN),
         ({"loss": lambda model, x: mean(model, x + torch.randn(x.shape, generator=OWN))}, AuditResult.MEAN),
         ({"layer": Recurrent}, AuditResult.MEAN),
@@ -236,12 +255,16 @@ def attention():
         ({"loss": contrastive, "data": TensorDataset(X[:5])}, AuditResult.DIFFERS),
         ({"loss": contrastive, "data": TensorDataset(X[:2])}, AuditResult.UNDECIDED),
         ({"loss": masked}, AuditResult.DIFFERS),
-        ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, AuditResult.DIFFERS),  # Each worker would clip its own.
+        # Each worker would clip its own.
+        ({"loss": lambda model, x: 1e6 * mean(model, x), "backward": by_hand}, AuditResult.DIFFERS),
         ({"layer": Count}, AuditResult.DIFFERS),
         ({"loss": contrastive, "layer": noisy}, AuditResult.DIFFERS),
         ({"layer": Scale}, AuditResult.DIFFERS),
         ({"loss": lambda model, x: 0 * mean(model, x)}, AuditResult.UNDECIDED),
-        ({"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())}, AuditResult.UNDECIDED),
+        (
+            {"loss": lambda model, x: mean(model, x + torch.tensor(numpy.random.rand(len(x), 1)).float())},
+            AuditResult.UNDECIDED,
+        ),
     ],
 )
 def test_the_result_of_an_audit(script, audit_result):
@@ -303,7 +326,9 @@ def test_the_front_has_two_lengths_but_no_extreme_one():
 @pytest.mark.parametrize("seed", range(5))
 def test_the_first_part_of_a_small_and_a_large_audit_has_less_padding(seed):
     draw = numpy.random.default_rng(seed).integers
-    lengths = [len(tokens) for tokens, _ in arranged([(torch.ones(draw(4, 21)), int(draw(8))) for _ in range(128)], 32)[0]]
+    lengths = [
+        len(tokens) for tokens, _ in arranged([(torch.ones(draw(4, 21)), int(draw(8))) for _ in range(128)], 32)[0]
+    ]
     assert max(lengths[:2]) < max(lengths[:6]) and max(lengths[:16]) < max(lengths)
 
 
@@ -366,12 +391,16 @@ def test_outside_its_passes_an_auditor_sees_the_true_weights():
         )
         return seen
 
-    torch.testing.assert_close(FakeRun(lambda _: [10, 6], audit=True).train(script, 2), [script(None)] * 2, atol=1e-4, rtol=0)
+    torch.testing.assert_close(
+        FakeRun(lambda _: [10, 6], audit=True).train(script, 2), [script(None)] * 2, atol=1e-4, rtol=0
+    )
 
 
 def test_a_projection_is_linear_and_keeps_the_norm():
     first, second = ([torch.randn(size) + 1 for size in (3, 5000, 600_000, 600_000)] for _ in range(2))
-    torch.testing.assert_close(project(first) + project(second), project(map(torch.add, first, second)), atol=0.1, rtol=0)
+    torch.testing.assert_close(
+        project(first) + project(second), project(map(torch.add, first, second)), atol=0.1, rtol=0
+    )
     many = torch.randn(64, 3000, generator=torch.Generator().manual_seed(0))
     assert project(many).norm() / 8**0.5 == pytest.approx(many.norm(), rel=0.2)
 

@@ -48,7 +48,9 @@ class Worker:
 def test_both_forms_give_the_same_bits(monkeypatch):
     monkeypatch.setattr(torch, "get_num_threads", lambda: 2)
     convolution = nn.Conv2d(70, 99, 3).to(memory_format=torch.channels_last)  # A segment ends inside it.
-    module = nn.Sequential(nn.BatchNorm1d(5), nn.Linear(300, 400), convolution, nn.Linear(99, 99, dtype=torch.bfloat16))
+    module = nn.Sequential(
+        nn.BatchNorm1d(5), nn.Linear(300, 400), convolution, nn.Linear(99, 99, dtype=torch.bfloat16)
+    )
     module.register_buffer("mask", torch.tensor([-torch.inf, -0.0]))
     kernel, tensors, late = Worker(module), Worker(module, base._merge_tensors), Worker(module)
     terms = []
@@ -59,7 +61,9 @@ def test_both_forms_give_the_same_bits(monkeypatch):
             messages.append(worker.merge(*terms, groups=groups))
         late.merge(*terms, moves_weights=False)
         assert all(map(torch.equal, messages[0][1], messages[1][1])), groups
-        assert kernel.weights().equal(tensors.weights()) and kernel.base.hash() == tensors.base.hash() == late.base.hash()
+        assert (
+            kernel.weights().equal(tensors.weights()) and kernel.base.hash() == tensors.base.hash() == late.base.hash()
+        )
         foreign = copy.deepcopy(messages[0])
         for segment in foreign[1][1:] if groups else ():
             segment[..., : sparse.LANES].random_(-128, 128)

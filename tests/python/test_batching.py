@@ -29,7 +29,10 @@ CASES = {
         Script(accumulation=2, reduction="sum", optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1)),
         {"limit": 3},
     ),
-    "unused and sparse": (Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)), {"limit": 2}),
+    "unused and sparse": (
+        Experts(optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1, momentum=0.9)),
+        {"limit": 2},
+    ),
 }
 
 
@@ -49,8 +52,12 @@ def test_a_script_that_cannot_make_several_iterations_hears_why(monkeypatch, fir
         train(monkeypatch, first, limit=2)
 
 
-@pytest.mark.parametrize("loaded, counts_epochs, outcome", [("all", True, "refused"), ("weights", True, "unchecked"), ("all", False, "")])
-def test_a_loop_that_lacks_the_first_scripts_checkpoint_needs_the_runs_epochs(monkeypatch, loaded, counts_epochs, outcome):
+@pytest.mark.parametrize(
+    "loaded, counts_epochs, outcome", [("all", True, "refused"), ("weights", True, "unchecked"), ("all", False, "")]
+)
+def test_a_loop_that_lacks_the_first_scripts_checkpoint_needs_the_runs_epochs(
+    monkeypatch, loaded, counts_epochs, outcome
+):
     def script(session):
         model, loader, first = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(torch.ones(8, 1), 8), 0
         optimizer = torch.optim.SGD(model.parameters(), 0.1)

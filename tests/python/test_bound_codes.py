@@ -11,7 +11,9 @@ import pytest
 from paceline.codes import Code, codes
 
 
-@pytest.mark.parametrize("spec, workers", [("grouped:s=1", 6), ("grouped:s=2,d=4", 9), ("cyclic_mds:s=2", 7), ("ye_abbe:s=1,d=3", 6)])
+@pytest.mark.parametrize(
+    "spec, workers", [("grouped:s=1", 6), ("grouped:s=2,d=4", 9), ("cyclic_mds:s=2", 7), ("ye_abbe:s=1,d=3", 6)]
+)
 def test_any_survivors_give_the_sum(spec, workers):
     code = Code(spec, workers)
     gradients = numpy.random.default_rng(1).normal(size=(code.partitions, 11))
@@ -64,8 +66,16 @@ def test_a_sketch_of_a_low_rank_sum():
         (lambda code: code.decode(5, 4), TypeError, "payloads is 5"),
         (lambda code: code.decode([[1.0] * 4] * 5, 4), paceline.InvalidArgument, "payloads is a list of 5"),
         (lambda code: code.encode(0, [[1, 2], [1]]), paceline.InvalidArgument, "gradients has rows"),
-        (lambda code: code.sketch((2, 2), 1).encode(0, numpy.full((6, 2, 2), numpy.nan)), paceline.InvalidArgument, "gradients holds NaN"),
-        (lambda code: code.sketch((8, 4), 1).decode({0: [[1.0]]}), paceline.InvalidArgument, "payloads have the shape"),
+        (
+            lambda code: code.sketch((2, 2), 1).encode(0, numpy.full((6, 2, 2), numpy.nan)),
+            paceline.InvalidArgument,
+            "gradients holds NaN",
+        ),
+        (
+            lambda code: code.sketch((8, 4), 1).decode({0: [[1.0]]}),
+            paceline.InvalidArgument,
+            "payloads have the shape",
+        ),
         (lambda code: code.decode({0: [1.0] * 4, 1: [1.0]}, 4), paceline.InvalidArgument, "for worker 1"),
         (lambda code: code.encode(0, numpy.zeros((6, 2), complex)), TypeError, "gradients holds complex"),
         (lambda code: Code(None, 4), TypeError, "spec is None"),

@@ -22,7 +22,11 @@ def timeless(comparison):
 
     def strip(value):
         if isinstance(value, dict):
-            return {key: strip(child) for key, child in value.items() if key not in {"compute_seconds", "events_per_second"}}
+            return {
+                key: strip(child)
+                for key, child in value.items()
+                if key not in {"compute_seconds", "events_per_second"}
+            }
         return [strip(child) for child in value] if isinstance(value, list) else value
 
     return strip(comparison.to_dict())
@@ -184,7 +188,13 @@ def test_ctrl_c_ends_a_run_of_the_library():
     )
     environment = os.environ | {"PYTHONPATH": str(BUILD / "python")}
     done = subprocess.run(
-        [sys.executable, "-c", script], env=environment, capture_output=True, text=True, timeout=100, check=True, preexec_fn=hear_ctrl_c
+        [sys.executable, "-c", script],
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=True,
+        preexec_fn=hear_ctrl_c,
     )
     assert done.stdout == "stopped\n"
 
@@ -217,16 +227,27 @@ def test_the_same_seed_gives_the_same_and_another_another():
         (type("Fails", (own.ASP,), {"pushed": lambda self, push, now: {}[push]}), KeyError),
         (type("Odd", (own.ASP,), {"pushed": lambda self, push, now: None}), TypeError),
         (
-            type("Twice", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push], [push]], release=[push.worker], reason="x")}),
+            type(
+                "Twice",
+                (own.ASP,),
+                {"pushed": lambda self, push, now: Decision([[push], [push]], release=[push.worker], reason="x")},
+            ),
             paceline.ContractError,
         ),
-        (type("Hangs", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], reason="x")}), paceline.ContractError),
         (
-            type("Absent", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], release=[99], reason="x")}),
+            type("Hangs", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], reason="x")}),
             paceline.ContractError,
         ),
         (
-            type("Wordless", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], release=[push.worker])}),
+            type(
+                "Absent", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], release=[99], reason="x")}
+            ),
+            paceline.ContractError,
+        ),
+        (
+            type(
+                "Wordless", (own.ASP,), {"pushed": lambda self, push, now: Decision([[push]], release=[push.worker])}
+            ),
             paceline.ContractError,
         ),
     ],

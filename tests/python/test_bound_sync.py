@@ -10,7 +10,9 @@ import pytest
 from conftest import ROOT
 from paceline.sync import Decision, Joined, Left, PushId, Pushed, check_contract, make_policy, policies, zipline
 
-TRANSCRIPTS = sorted(path for path in (ROOT / "tests/transcripts").glob("*.txt") if path.read_text().startswith("policy "))
+TRANSCRIPTS = sorted(
+    path for path in (ROOT / "tests/transcripts").glob("*.txt") if path.read_text().startswith("policy ")
+)
 
 
 def event_of(line, now):

@@ -43,7 +43,9 @@ def test_python_uses_exactly_these_functions_with_their_counts_of_arguments(inte
                     used.add(name)
                 case ast.Call(func=ast.Attribute(attr=name), args=arguments) if name in interface["functions"]:
                     if not any(isinstance(argument, ast.Starred) for argument in arguments):
-                        assert len(arguments) == len(interface["functions"][name]["arguments"]), f"{path}:{node.lineno}"
+                        assert len(arguments) == len(interface["functions"][name]["arguments"]), (
+                            f"{path}:{node.lineno}"
+                        )
     assert used == set(interface["functions"])
 
 
@@ -55,7 +57,9 @@ def test_records_have_the_same_fields_and_types(interface):
 
     for name, example in interface["records"].items():
         hints = typing.get_type_hints(getattr(backend, name, None) or getattr(group, name))
-        assert {key: json_type(hint) for key, hint in hints.items()} == {key: type(value) for key, value in example.items()}, name
+        assert {key: json_type(hint) for key, hint in hints.items()} == {
+            key: type(value) for key, value in example.items()
+        }, name
 
 
 def test_each_field_of_an_assignment_reaches_python():

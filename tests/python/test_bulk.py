@@ -56,8 +56,13 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
         return dataclasses.replace(usual(backend, *args), screen=screened.append, is_compared=True, **route)
 
     def count(session):
-        model = nn.ModuleList([*(nn.Linear(4, 4, False) for _ in range(matrices)), *(nn.BatchNorm1d(4) for _ in range(norms))]).to(DEVICE)
-        optimizer, loader = torch.optim.SGD(model.parameters(), 0.1, foreach=True), torch.utils.data.DataLoader(torch.ones(24), 8)
+        model = nn.ModuleList(
+            [*(nn.Linear(4, 4, False) for _ in range(matrices)), *(nn.BatchNorm1d(4) for _ in range(norms))]
+        ).to(DEVICE)
+        optimizer, loader = (
+            torch.optim.SGD(model.parameters(), 0.1, foreach=True),
+            torch.utils.data.DataLoader(torch.ones(24), 8),
+        )
         if session:
             session.add(model, optimizer)
             LoaderLoop(session, loader, 1)
@@ -77,9 +82,11 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
         return operators.counts
 
     monkeypatch.setattr(FakeBackend, "assignment", assignment)
-    monkeypatch.setattr(FakeRun, "wait", lambda *_: None)  # A device makes the exchange on its own thread, which lacks the baton.
+    # A device makes the exchange on its own thread, which lacks the baton.
+    monkeypatch.setattr(FakeRun, "wait", lambda *_: None)
     added = FakeRun(lambda _: [8]).train(count, 1)[0] - count(None)
-    added -= {"detach.default": 2 * norms}  # Each running statistic is written through its `.data`, which launches no kernel.
+    # Each running statistic is written through its `.data`, which launches no kernel.
+    added -= {"detach.default": 2 * norms}
     assert screened and added["_foreach_copy_.default"] and added.total() <= 120, added
 
 
@@ -87,14 +94,18 @@ def test_a_step_needs_few_operators(monkeypatch, matrices, norms, is_collective)
 def test_a_view_follows_tensors_that_change_their_data_type_or_device(monkeypatch, scale):
     monkeypatch.setattr(tensors, "_CHUNK", 20)
     torch.manual_seed(0)
-    model = FlatModel([nn.ParameterList(torch.zeros(shape) for shape in [(3,), (2, 2), (2, 3, 4, 2), (), (5, 5), (2,), (3, 2)])])
+    model = FlatModel(
+        [nn.ParameterList(torch.zeros(shape) for shape in [(3,), (2, 2), (2, 3, 4, 2), (), (5, 5), (2,), (3, 2)])]
+    )
     flat, bucket = model.view(torch.zeros(model.size)), range(len(model.shapes))
     kinds = [(DEVICE, torch.float32), (DEVICE, torch.bfloat16), ("cpu", torch.float32), None]
     chosen = [kinds[0]] * len(bucket)
     for _ in range(60):
         chosen[torch.randint(len(bucket), ())] = kinds[torch.randint(len(kinds), ())]
         own = [kind and torch.randn(shape).to(*kind) for shape, kind in zip(model.shapes, chosen)]
-        expected = [torch.zeros(shape) if one is None else one.cpu().float() / scale for shape, one in zip(model.shapes, own)]
+        expected = [
+            torch.zeros(shape) if one is None else one.cpu().float() / scale for shape, one in zip(model.shapes, own)
+        ]
         model.copier.run(lambda: flat.load(bucket, own, scale), own)
         torch.testing.assert_close(flat.views, expected, rtol=0, atol=0)
         flat.vector.neg_()
@@ -134,7 +145,11 @@ def test_stacked_gradients_have_the_norm_of_single_ones(step):
     gradients = [torch.randn(shape).div(torch.Size(shape).numel() ** 0.5).to(DEVICE) for shape in shapes]
     sampler = GradientSampler(gradients)
     gradients[5:9] = None, gradients[6].bfloat16(), gradients[7].cpu(), gradients[8].cpu().to_sparse()
-    expected = sum(sample_rows(gradient.cpu().to_dense(), step).double().square().sum() for gradient in gradients if gradient is not None)
+    expected = sum(
+        sample_rows(gradient.cpu().to_dense(), step).double().square().sum()
+        for gradient in gradients
+        if gradient is not None
+    )
     assert float(Norm(sampler.sample(gradients, step))) == pytest.approx(float(expected) ** 0.5, rel=1e-5)
 
 
@@ -144,7 +159,9 @@ def test_a_bucket_leaves_with_its_last_gradient_in_any_order(monkeypatch):
     model = FlatModel([nn.ParameterList(torch.zeros(1) for _ in range(12))])
     averager, sent = GradientAverager(model, [], False), {}
     for index, parameter in enumerate(model.parameters):
-        parameter.register_post_accumulate_grad_hook(lambda _, index=index: sent.update({index: exchange.ready.call_count}))
+        parameter.register_post_accumulate_grad_hook(
+            lambda _, index=index: sent.update({index: exchange.ready.call_count})
+        )
     for _ in range(30):
         exchange = mock.Mock(vector=torch.zeros(25), await_mean=lambda: None)
         averager.begin(exchange, assignment=Assignment(0, "exact", []))

@@ -11,11 +11,20 @@ from paceline._base.contention import Contention
 AGENT, WORKER, LOADER, STRANGER = range(10**7, 10**7 + 4)
 
 
-@pytest.mark.parametrize("rival, expected", [(AGENT, 6), (WORKER, 6), (os.getpid(), 6), (LOADER, 10), (STRANGER, 10)], ids=range(5))
+@pytest.mark.parametrize(
+    "rival, expected", [(AGENT, 6), (WORKER, 6), (os.getpid(), 6), (LOADER, 10), (STRANGER, 10)], ids=range(5)
+)
 def test_the_time_alone_lacks_only_the_wait_for_a_core_that_the_run_causes(tmp_path, rival, expected):
     def write(own, waited):
         thread = f"self/task/{threading.get_native_id()}"
-        for name, parent in {AGENT: 1, WORKER: AGENT, os.getpid(): AGENT, thread: AGENT, LOADER: os.getpid(), STRANGER: 1}.items():
+        for name, parent in {
+            AGENT: 1,
+            WORKER: AGENT,
+            os.getpid(): AGENT,
+            thread: AGENT,
+            LOADER: os.getpid(),
+            STRANGER: 1,
+        }.items():
             seconds = own * (name in (os.getpid(), thread)) + waited * (name == rival)
             (tmp_path / str(name)).mkdir(parents=True, exist_ok=True)
             (tmp_path / f"{name}/stat").write_text(f"1 (a) b) R {parent} {'0 ' * 9}{100 * seconds} 0")

@@ -32,14 +32,18 @@ def test_a_foreach_call_gets_lists_of_one_dtype(monkeypatch, name):
     monkeypatch.setattr(torch, name, record)
     narrow, wide = torch.bfloat16, torch.float32
     targets = [torch.zeros(1, dtype=dtype) for dtype in (narrow, wide, wide, narrow)]
-    _compat.copy_all(targets, [torch.tensor([value], dtype=dtype) for value, dtype in zip((2, 4, 5, 6), (wide, wide, narrow, wide))])
+    _compat.copy_all(
+        targets, [torch.tensor([value], dtype=dtype) for value, dtype in zip((2, 4, 5, 6), (wide, wide, narrow, wide))]
+    )
     assert [target.item() for target in targets] == [2, 4, 5, 6] and _compat.total_norm(targets) == 9
     assert {len({tensor.dtype for tensor in tensors}) for tensors in lists} == {1}
 
 
 def test_a_callback_waits_for_the_outermost_backward_pass():
     first, last, seen = nn.Linear(2, 2), nn.Linear(2, 2), []
-    last.weight.register_post_accumulate_grad_hook(lambda _: _compat.after_backward(lambda: seen.append(first.weight.grad is not None)))
+    last.weight.register_post_accumulate_grad_hook(
+        lambda _: _compat.after_backward(lambda: seen.append(first.weight.grad is not None))
+    )
     checkpoint(last, first(torch.ones(2)), use_reentrant=True).sum().backward()
     assert seen == [True]
 

@@ -44,7 +44,15 @@ def test_no_path_from_a_peer_leaves_the_output_folder(tmp_path, monkeypatch):
     (tmp_path / "out/up").symlink_to(tmp_path)
     (tmp_path / "out/link").symlink_to(tmp_path / "secret")
     (tmp_path / "back").symlink_to(tmp_path / "out/a")
-    paths = ["/peer/../secret", "/peer//etc/passwd", "/peer/up/secret", "/peer/link", "/peer/up/back", "/peer/", "/peer/\0"]
+    paths = [
+        "/peer/../secret",
+        "/peer//etc/passwd",
+        "/peer/up/secret",
+        "/peer/link",
+        "/peer/up/back",
+        "/peer/",
+        "/peer/\0",
+    ]
     paths += ["/etc/passwd", "../other", "~/secret", "file:secret", "secret"]
     states = [values for path in paths for values in ({"scores": {path: 1.0}}, {"unknown": [path]})]
     for values in (*states, {"path": "later"}, {"function": print}, {"large": torch.zeros(1 << 20)}):
@@ -79,7 +87,9 @@ def test_a_record_applies_after_its_step_and_outlasts_an_older_replica():
     assert worker.decisions.leads and worker.values == {"patience": 2}
 
 
-@pytest.mark.parametrize("own_file, metric, is_named", [("best", 1, False), ("of an earlier run", 1, True), ("better", 0, False)])
+@pytest.mark.parametrize(
+    "own_file, metric, is_named", [("best", 1, False), ("of an earlier run", 1, True), ("better", 0, False)]
+)
 def test_the_last_main_worker_names_a_best_model_that_it_lacks(tmp_path, own_file, metric, is_named):
     for folder, text in ("first", "best"), ("third", own_file):
         (tmp_path / folder).mkdir()

@@ -3,7 +3,10 @@
 import pytest
 from paceline._base import device_errors
 
-ADVICE = "\nFor debugging consider passing CUDA_LAUNCH_BLOCKING=1\nCompile with `TORCH_USE_CUDA_DSA` to enable device-side assertions.\n"
+ADVICE = (
+    "\nFor debugging consider passing CUDA_LAUNCH_BLOCKING=1\nCompile with `TORCH_USE_CUDA_DSA` to enable "
+    "device-side assertions.\n"
+)
 
 
 def raised_after(first, later):
@@ -11,7 +14,9 @@ def raised_after(first, later):
     return later
 
 
-@pytest.mark.parametrize("text", ["CUDA error: unspecified launch failure", "cuDNN error: CUDNN_STATUS_EXECUTION_FAILED"])
+@pytest.mark.parametrize(
+    "text", ["CUDA error: unspecified launch failure", "cuDNN error: CUDNN_STATUS_EXECUTION_FAILED"]
+)
 def test_an_error_of_the_device_shows_behind_a_failed_cleanup(text):
     assert device_errors.find(raised_after(text, KeyError("loss"))) == text
 
@@ -22,4 +27,6 @@ def test_an_assert_and_a_lack_of_memory_explain_later_errors(text):
 
 
 def test_a_tensor_on_the_wrong_device_is_no_error_of_that_device():
-    assert not device_errors.find(RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu!"))
+    assert not device_errors.find(
+        RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu!")
+    )

@@ -45,7 +45,9 @@ SCHEDULERS = {
     "object": lambda optimizer, length: schedulers.LambdaLR(optimizer, Decay(length)),
     "in turn": in_turn,
     "own class": AfterWarmUp,
-    "plateau": lambda optimizer, length: schedulers.ReduceLROnPlateau(optimizer, patience=2, factor=0.5, cooldown=length // 20),
+    "plateau": lambda optimizer, length: schedulers.ReduceLROnPlateau(
+        optimizer, patience=2, factor=0.5, cooldown=length // 20
+    ),
 }
 
 
@@ -91,7 +93,9 @@ def test_an_edit_takes_effect(kind, edit):
     assert edited.train(4) == pytest.approx(expected) and not edited.replica.kept_state
     assert Script(kind, **edit).resume(again).train(4) == pytest.approx(expected), "a second resume"
     # A run may go back to the checkpoint. Without an edit, it only names an inner scheduler that it cannot take back.
-    assert edited.resume(saved).train(4) == pytest.approx(expected) or (kind == "own class" and edited.replica.kept_state)
+    assert edited.resume(saved).train(4) == pytest.approx(expected) or (
+        kind == "own class" and edited.replica.kept_state
+    )
 
 
 def test_a_scheduler_that_follows_a_metric_keeps_its_state_and_gets_the_new_settings():

@@ -9,7 +9,10 @@ from paceline._adapters.evaluation_schedule import Schedule
 
 
 def evaluate(costs, guessed, true):
-    """Returns the main worker's time. It needs one tick for a unit of cost. The other arguments have the slowness of each helper."""
+    """Returns the main worker's time.
+
+    It needs one tick for a unit of cost. The other arguments have the slowness of each helper.
+    """
     schedule, now, polled = Schedule(costs, dict(enumerate(guessed))), 0, 0
     tasks, working, sent, inbox, results = {}, {}, set(), [], set()
 

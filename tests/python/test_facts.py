@@ -32,23 +32,31 @@ class Files(data.Dataset):
         return {"image": image, "path": f"{self.folder}/{number}.png", "noise": os.urandom(8)}
 
 
-def machine(dataset=None, steps=0, schedule=lambda optimizer: lr_scheduler.StepLR(optimizer, 2), loader=(), **settings):
+def machine(
+    dataset=None, steps=0, schedule=lambda optimizer: lr_scheduler.StepLR(optimizer, 2), loader=(), **settings
+):
     model = torch.nn.Linear(2, 2)
-    optimizer = torch.optim.Adam([{"params": [model.weight]}, {"params": [model.bias], "lr": settings.pop("bias_lr", 0.2)}], **settings)
+    optimizer = torch.optim.Adam(
+        [{"params": [model.weight]}, {"params": [model.bias], "lr": settings.pop("bias_lr", 0.2)}], **settings
+    )
     scheduler = schedule(optimizer)
     for _ in range(steps):
         model(torch.ones(2)).sum().backward()
         optimizer.step()
         scheduler.step()
     loader = data.DataLoader(Files() if dataset is None else dataset, 4, **dict(loader))
-    return {fact.name: vars(fact) for fact in facts.collect(Components([model], [optimizer], [scheduler]), loader, 0, {})}
+    return {
+        fact.name: vars(fact) for fact in facts.collect(Components([model], [optimizer], [scheduler]), loader, 0, {})
+    }
 
 
 def differences(first, second):
     def agree(one, other):
         if not one["numbers"] or len(one["numbers"]) != len(other["numbers"]):
             return one["value"] == other["value"]
-        return numpy.linalg.norm(numpy.subtract(one["numbers"], other["numbers"])) <= one["tolerance"] * numpy.linalg.norm(one["numbers"])
+        return numpy.linalg.norm(numpy.subtract(one["numbers"], other["numbers"])) <= one[
+            "tolerance"
+        ] * numpy.linalg.norm(one["numbers"])
 
     first, second = machine(**first), machine(**second)
     return [name for name in first.keys() & second.keys() if not agree(first[name], second[name])]
@@ -99,7 +107,11 @@ def test_harmless_differences_are_not_stated(first, second):
         ({}, {"bias_lr": 0.3, "steps": 5}, "the initial_lr in the groups of Adam"),
         ({}, {"betas": (0.9, 0.99)}, "the betas of Adam"),
         ({}, {"schedule": cycle}, "the scheduler"),
-        ({"schedule": cycle}, {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)}, "the argument pct_start of OneCycleLR"),
+        (
+            {"schedule": cycle},
+            {"schedule": lambda optimizer: cycle(optimizer, pct_start=0.5)},
+            "the argument pct_start of OneCycleLR",
+        ),
         ({"schedule": warm_up(10)}, {"schedule": warm_up(20)}, "the factor of LambdaLR at step 5"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -124,7 +136,10 @@ def test_a_script_that_loads_a_checkpoint_states_the_settings_that_it_has_made()
 
     first, saved = script(0.1, 6)
     assert edits(script(0.1, 6, saved)[0]) == {}
-    overwritten = {"the first weight_decay in the groups of SGD": False, "the argument T_max of CosineAnnealingLR": False}
+    overwritten = {
+        "the first weight_decay in the groups of SGD": False,
+        "the argument T_max of CosineAnnealingLR": False,
+    }
     assert edits(script(0.2, 12, saved)[0]) == overwritten
     assert set(edits(script(0.2, 12)[0]).values()) == {True}
 

@@ -63,11 +63,17 @@ def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, m
         workers = [worker(tmp_path, board, lambda: epoch) for board in boards]
         for epoch in range(2):
             names = f"main{epoch}", f"other{epoch}"
-            main, other = (rotate(writer, folder, name, temporary.format(name)) for writer, name in zip(workers, names))
+            main, other = (
+                rotate(writer, folder, name, temporary.format(name)) for writer, name in zip(workers, names)
+            )
             for turn in range(8):
                 next(main if turn in turns else other, None)
             list(itertools.chain(main, other))
-            assert [(folder / file_name).read_text() for file_name in ("last", "best", *names)] == [names[0], names[0], *names], turns
+            assert [(folder / file_name).read_text() for file_name in ("last", "best", *names)] == [
+                names[0],
+                names[0],
+                *names,
+            ], turns
             assert len(list(folder.iterdir())) == 4 + 2 * epoch, turns
 
 
@@ -129,7 +135,11 @@ def test_a_saved_buffer_is_a_saved_file_and_each_write_notes_whose_weights_it_ha
         files.write_bytes(pathlib.Path.write_bytes, tmp_path / name, saved(files is main))
     idle.write_bytes(pathlib.Path.write_bytes, tmp_path / "log", b"text")
     notes = [path.read_text().split("\0") for path in tmp_path.glob("saved-files/*")]
-    assert {os.path.basename(path): kind for path, kind, *_ in notes} == {"shared": "main", "own": "other", "old": "stale"}
+    assert {os.path.basename(path): kind for path, kind, *_ in notes} == {
+        "shared": "main",
+        "own": "other",
+        "old": "stale",
+    }
     assert torch.load(tmp_path / "shared") is True
 
 

@@ -25,14 +25,21 @@ def test_the_promise_allows_two_percent_two_steps_alone_and_one_second(load):
 
 def test_rows_share_a_run_alone_only_with_the_same_steps_and_first_host(load):
     rows = load("rows")
-    fleets = [rows.Row("sft", 10, (1, 1)), rows.Row("sft", 10, (1, 3)), rows.Row("sft", 10, (3, 3)), rows.Row("sft", 20, (1, 1))]
+    fleets = [
+        rows.Row("sft", 10, (1, 1)),
+        rows.Row("sft", 10, (1, 3)),
+        rows.Row("sft", 10, (3, 3)),
+        rows.Row("sft", 20, (1, 1)),
+    ]
     assert [len(rows.runs_of(fleets, [way])) for way in ("alone", "paceline")] == [3, 4]
 
 
 def test_the_readme_shows_the_saved_results(load):
     overview = load("overview")
     results = overview.load()
-    assert overview.table(overview.shown_rows(results), results) in (ROOT / "README.md").read_text(), "run bench/fleet --repeats 0"
+    assert overview.table(overview.shown_rows(results), results) in (ROOT / "README.md").read_text(), (
+        "run bench/fleet --repeats 0"
+    )
 
 
 def test_the_first_table_of_the_readme_agrees_with_its_sources(load):
@@ -43,5 +50,7 @@ def test_the_first_table_of_the_readme_agrees_with_its_sources(load):
 
 def test_the_page_on_scaling_shows_the_saved_results(load):
     scaling = load("system.scaling")
-    expected = scaling.table(json.loads(scaling.RESULTS.read_text())) if scaling.RESULTS.exists() else "has not run yet"
+    expected = (
+        scaling.table(json.loads(scaling.RESULTS.read_text())) if scaling.RESULTS.exists() else "has not run yet"
+    )
     assert expected in (ROOT / scaling.PAGE).read_text(), "run bench/system/scaling.py --redraw"

@@ -25,7 +25,10 @@ def test_quantized_weights_are_hashed_and_never_copied():
     layer = Quantized()
     model = FlatModel([layer])
     assert len(model.save_buffers().values()) == 1
-    assert list(model.all_buffers()) == model.names[: model.buffer_count] == ["largest_input"] and not model.inexact_tensors()
+    assert (
+        list(model.all_buffers()) == model.names[: model.buffer_count] == ["largest_input"]
+        and not model.inexact_tensors()
+    )
     before = model.frozen_hash()
     layer.qweight[1, 1] += 1
     assert model.frozen_hash() != before

@@ -1,4 +1,6 @@
-"""The facts of frozen tensors tell rounding from other weights. paceline/core/agreement_test.cc tests what the run does with them."""
+"""The facts of frozen tensors tell rounding from other weights. paceline/core/agreement_test.cc tests what the run
+does with them.
+"""
 
 import copy
 import math
@@ -14,7 +16,9 @@ from paceline._step.session import Session
 
 def differing(own, first):
     """Returns the names of the facts that are further apart than `protocol::Fact` allows."""
-    pairs = zip(*(frozen.describe(([name], tensor) for name, tensor in side.items()) for side in (own, first)), strict=True)
+    pairs = zip(
+        *(frozen.describe(([name], tensor) for name, tensor in side.items()) for side in (own, first)), strict=True
+    )
     return [b.name for a, b in pairs if not math.dist(a.numbers, b.numbers) <= b.tolerance * math.hypot(*b.numbers)]
 
 
@@ -41,7 +45,15 @@ def float8(weight):
     return weight.to(torch.float8_e4m3fn)
 
 
-FORMATS = [torch.Tensor.float, torch.Tensor.half, torch.Tensor.bfloat16, float8, int8, packed, pytest.param(nf4, marks=pytest.mark.full)]
+FORMATS = [
+    torch.Tensor.float,
+    torch.Tensor.half,
+    torch.Tensor.bfloat16,
+    float8,
+    int8,
+    packed,
+    pytest.param(nf4, marks=pytest.mark.full),
+]
 
 
 @pytest.mark.parametrize("store", FORMATS)
@@ -61,7 +73,11 @@ def test_an_adapter_that_is_merged_with_other_rounding_agrees_and_a_fine_tuned_t
 def test_a_new_token_another_order_and_one_other_index_are_no_rounding():
     torch.manual_seed(0)
     first = {"tokens": torch.randn(150_000, 8).bfloat16(), "order": torch.randn(9, 9), "index": torch.arange(9999)}
-    first |= {"mask": torch.tensor([-math.inf, math.nan, 0]), "zero": torch.zeros(()), "complex": torch.randn(3, dtype=torch.cfloat)}
+    first |= {
+        "mask": torch.tensor([-math.inf, math.nan, 0]),
+        "zero": torch.zeros(()),
+        "complex": torch.randn(3, dtype=torch.cfloat),
+    }
     own = {name: tensor.clone() for name, tensor in first.items()}
     own["order"] = own["order"].T
     own["tokens"][-1].normal_()
@@ -72,7 +88,9 @@ def test_a_new_token_another_order_and_one_other_index_are_no_rounding():
 def test_very_many_tensors_share_their_facts(monkeypatch):
     monkeypatch.setattr(frozen, "_MAX_FACTS", 2)
     first = {name: torch.randn(99) for name in "abcdef"}
-    assert differing(first | {"e": first["f"], "f": first["e"]}, first) == ["the frozen tensor d (or one of the next 2 of its shape)"]
+    assert differing(first | {"e": first["f"], "f": first["e"]}, first) == [
+        "the frozen tensor d (or one of the next 2 of its shape)"
+    ]
 
 
 def test_a_prepared_model_is_compared_unless_it_trains_or_is_an_average():

@@ -26,7 +26,9 @@ def test_wsl_limits_each_gpu_to_its_free_memory_when_cuda_starts(tmp_path, monke
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 5)
     monkeypatch.setattr(torch.cuda, "mem_get_info", memory)
     monkeypatch.setattr(torch.cuda, "get_per_process_memory_fraction", lambda gpu: limits.get(gpu, 1.0), raising=False)
-    monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", lambda fraction, gpu: limits.update({gpu: fraction}))
+    monkeypatch.setattr(
+        torch.cuda, "set_per_process_memory_fraction", lambda fraction, gpu: limits.update({gpu: fraction})
+    )
     wsl.limit_gpu_memory()
     assert limits == {3: 0.5}
     for call, _ in queued:

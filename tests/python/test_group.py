@@ -57,7 +57,12 @@ def test_a_test_all_reduce_that_blocks_the_script_is_aborted_when_the_run_ends_t
 
 @pytest.mark.parametrize(
     "version, variables, expected",
-    [("2.4.0", {}, "NCCL"), ("2.14.1", {}, "NCCL"), ("2.15.0+cu130", {}, "NCCL2"), ("2.15.0", {"TORCH_DIST_USE_NCCL2": "0"}, "NCCL")],
+    [
+        ("2.4.0", {}, "NCCL"),
+        ("2.14.1", {}, "NCCL"),
+        ("2.15.0+cu130", {}, "NCCL2"),
+        ("2.15.0", {"TORCH_DIST_USE_NCCL2": "0"}, "NCCL"),
+    ],
 )
 def test_a_group_has_the_default_class_and_mode_of_its_pytorch(monkeypatch, version, variables, expected):
     classes, news = {"NCCL": mock.Mock(), "NCCL2": mock.Mock()}, queue.Queue()
@@ -91,7 +96,12 @@ def test_a_group_that_connects_in_its_constructor_has_a_deadline(monkeypatch, va
 
 @pytest.mark.parametrize(
     "options, interface",
-    [({}, "lo"), ({"NCCL_SOCKET_IFNAME": "ib0"}, "ib0"), ({"PACELINE_CLUSTER": "job"}, None), ({"may_spread": True}, None)],
+    [
+        ({}, "lo"),
+        ({"NCCL_SOCKET_IFNAME": "ib0"}, "ib0"),
+        ({"PACELINE_CLUSTER": "job"}, None),
+        ({"may_spread": True}, None),
+    ],
 )
 def test_a_local_group_leaves_the_network_to_later_machines(monkeypatch, options, interface):
     group = group_with(monkeypatch, mock.Mock(), **options)

@@ -32,7 +32,12 @@ class Estimate:
 
     def __iter__(self):
         self.epochs += 1
-        return iter([batch.tolist() for batch in torch.arange(40)[: 24 if self.epochs == 2 else 40].split(6 if self.epochs == 1 else 8)])
+        return iter(
+            [
+                batch.tolist()
+                for batch in torch.arange(40)[: 24 if self.epochs == 2 else 40].split(6 if self.epochs == 1 else 8)
+            ]
+        )
 
 
 class Endless:
@@ -50,7 +55,10 @@ class Balanced:
     """It shuffles the arrays of its classes in place, draws lazily, and fills one list again for each batch."""
 
     def __init__(self):
-        self.classes, self.generator = {"even": numpy.arange(0, 40, 2), "odd": numpy.arange(1, 40, 2)}, numpy.random.default_rng(0)
+        self.classes, self.generator = (
+            {"even": numpy.arange(0, 40, 2), "odd": numpy.arange(1, 40, 2)},
+            numpy.random.default_rng(0),
+        )
 
     def __len__(self):
         return 5
@@ -143,7 +151,9 @@ def test_a_run_has_the_weights_and_the_iterations_of_the_script_alone(name):
     for own, _ in results:
         torch.testing.assert_close(own, weights)
     assert results[0][1] == results[1][1] == iterations
-    assert ((Effect.UNCHECKED, "read_ahead") in run.findings) == (name == "an endless sampler"), "its count of rounds does not travel"
+    assert ((Effect.UNCHECKED, "read_ahead") in run.findings) == (name == "an endless sampler"), (
+        "its count of rounds does not travel"
+    )
 
 
 @pytest.mark.parametrize("adapts", [False, True])
@@ -174,7 +184,10 @@ def test_the_run_names_data_that_follow_the_training(is_stream, adapts):
 def test_a_sampler_that_grows_or_keeps_an_iterator_is_not_confirmed():
     batches, sampler = [[0], [1]], Reseeded()
     sampler.rare = {0: itertools.cycle([1, 2])}
-    grows, cycles = Order(DataLoader(range(40), batch_sampler=batches)), Order(DataLoader(range(40), 8, sampler=sampler))
+    grows, cycles = (
+        Order(DataLoader(range(40), batch_sampler=batches)),
+        Order(DataLoader(range(40), 8, sampler=sampler)),
+    )
     grows.begin(0)
     cycles.begin(0)
     assert grows.agrees_until(0, 1) and not cycles.agrees_until(0, 1)

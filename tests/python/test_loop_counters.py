@@ -45,7 +45,10 @@ class Rows(IterableDataset):
 
 @dataclasses.dataclass
 class Script:
-    """Trains 53 samples for two epochs, so the last batch and the last window are short. `habits` names what else it does."""
+    """Trains 53 samples for two epochs, so the last batch and the last window are short.
+
+    `habits` names what else it does.
+    """
 
     habits: str = ""
     batch_size: int = 8
@@ -74,7 +77,9 @@ class Script:
             for index, batch in enumerate(loader):
                 count += 1
                 if has("by_count") or has("by_epoch") or has("by_steps"):
-                    group["weight_decay"] = 0.01 * (count if has("by_count") else epoch if has("by_epoch") else paceline.steps())
+                    group["weight_decay"] = 0.01 * (
+                        count if has("by_count") else epoch if has("by_epoch") else paceline.steps()
+                    )
                 if has("logs_first"):
                     str(paceline.steps())
                     group["weight_decay"] = 0.01 * count
@@ -87,7 +92,11 @@ class Script:
                 (getattr(errors, reduction)() / self.window).backward()
                 for parameter in model.parameters() if has("copies") else ():
                     parameter.grad = parameter.grad.clone()
-                ends = count % self.window == 0 if has("across_epochs") else (index + 1) % self.window == 0 or index + 1 == length
+                ends = (
+                    count % self.window == 0
+                    if has("across_epochs")
+                    else (index + 1) % self.window == 0 or index + 1 == length
+                )
                 if has("ignores_answer"):
                     paceline.should_step()
                 if ends if has("counts") else paceline.should_step():
@@ -101,7 +110,12 @@ class Script:
                     if has("average"):
                         average.update_parameters(model)
                     if has("shadow") or has("best"):
-                        shadow.update({name: tensor.lerp(shadow[name], 0.9 * has("shadow")) for name, tensor in model.state_dict().items()})
+                        shadow.update(
+                            {
+                                name: tensor.lerp(shadow[name], 0.9 * has("shadow"))
+                                for name, tensor in model.state_dict().items()
+                            }
+                        )
                 if has("decays"):
                     model[2].bias.data *= 0.9
                 str(paceline.steps())  # Logging must not hide a counter.
@@ -197,7 +211,9 @@ def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unch
     runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
     for event, run in runs.items():
         run.train(Script(habits), 2)
-        assert (OWN_COUNT in run.findings) == (event == "repeat" and not habits) and not kinds(run, Effect.WAITS), event
+        assert (OWN_COUNT in run.findings) == (event == "repeat" and not habits) and not kinds(run, Effect.WAITS), (
+            event
+        )
         expected = {"repeat": "made extra iterations once", "join": "skipped steps 1 to 3"}
         assert run.findings.get(SKIPPED) == (None if habits else expected.get(event))
 
@@ -230,7 +246,9 @@ def test_a_run_waits_for_what_a_shift_would_change_and_admits_a_shift(habits, ki
             assert_as_alone(results, Script(habits))
 
 
-@pytest.mark.parametrize("attribute, is_unchecked", [(nn.Linear(1, 1), True), ([torch.ones(2, 2)], True), (torch.ones(()), False)])
+@pytest.mark.parametrize(
+    "attribute, is_unchecked", [(nn.Linear(1, 1), True), ([torch.ones(2, 2)], True), (torch.ones(()), False)]
+)
 def test_a_callback_that_may_hold_an_average_is_unchecked_after_skipped_steps(attribute, is_unchecked):
     def script(session):
         session.configure(callbacks=lambda: [types.SimpleNamespace(kept=attribute)])

@@ -31,7 +31,9 @@ def ignoring(model, x, y):
     return cross_entropy(model(x), y, ignore_index=0, label_smoothing=0.1)
 
 
-def train(session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data=TensorDataset, epochs=(0,), **options):
+def train(
+    session, loss=weighted, window=1, loop=LoaderLoop, layer=nn.Tanh, data=TensorDataset, epochs=(0,), **options
+):
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(4, 9), layer(), nn.Linear(9, 3))
     optimizer, loader = torch.optim.SGD(model.parameters(), 0.1), DataLoader(data(X, Y), 8, **options)
@@ -103,7 +105,9 @@ def test_shared_micro_batches_stay_whole(shares):
 @pytest.mark.parametrize("exact", [False, True])
 def test_terms_with_other_denominators_show_without_an_audit(other, exact):
     run = FakeRun(lambda _: [5, 3], exact=exact)
-    run.train(lambda session: train(session, lambda model, x, y: cross_entropy(out := model(x), y, W + 1) + other(out, y)), 2)
+    run.train(
+        lambda session: train(session, lambda model, x, y: cross_entropy(out := model(x), y, W + 1) + other(out, y)), 2
+    )
     assert ({WHOLE, (Effect.NOTE, "weight")} <= run.findings.keys()) == exact
     assert differences(run) == {"sliced_loss" if exact else "small_error"}
 
@@ -117,12 +121,16 @@ def test_the_scripts_own_weight_wins(monkeypatch):
 
     assert run_of(loss=loss)[1]
     run, _ = run_of(loss=lambda model, x, y: loss(model, x, y).square())
-    assert run.rule.audit_result == AuditResult.DIFFERS and not any("paceline.weight" in text for text in run.findings.values())
+    assert run.rule.audit_result == AuditResult.DIFFERS and not any(
+        "paceline.weight" in text for text in run.findings.values()
+    )
 
 
 @pytest.mark.full
 def test_a_compiled_loss_stays_one_graph_and_keeps_its_batches_whole():
-    run, _ = run_of(loss=torch.compile(weighted, backend="aot_eager", fullgraph=True, dynamic=True), shares=(5, 3), drop_last=True)
+    run, _ = run_of(
+        loss=torch.compile(weighted, backend="aot_eager", fullgraph=True, dynamic=True), shares=(5, 3), drop_last=True
+    )
     assert WHOLE in run.findings
     if hasattr(torch.jit, "script"):
         assert torch.jit.script(nn.CrossEntropyLoss())(X, Y) == cross_entropy(X, Y)
@@ -158,7 +166,9 @@ def test_a_run_admits_random_draws_and_batch_norm(script, kinds):
 
 @pytest.mark.parametrize("generator", [None, torch.Generator()])
 def test_a_lone_worker_admits_its_draws_only_if_they_differ(generator):
-    run, is_same = run_of([8], layer=lambda: nn.Sequential(nn.BatchNorm1d(9), nn.Dropout()), generator=generator, epochs=(0, 1))
+    run, is_same = run_of(
+        [8], layer=lambda: nn.Sequential(nn.BatchNorm1d(9), nn.Dropout()), generator=generator, epochs=(0, 1)
+    )
     assert is_same == bool(generator) == (not run.findings)
 
 
@@ -180,16 +190,24 @@ def test_all_workers_draw_the_settings_of_a_further_training_as_alone():
 
 
 def test_a_run_admits_batch_norm_without_a_layer():
-    run, _ = run_of((5, 3), loss=lambda model, x, _: batch_norm(model(x), None, None, training=True).relu().mean(), drop_last=True)
+    run, _ = run_of(
+        (5, 3), loss=lambda model, x, _: batch_norm(model(x), None, None, training=True).relu().mean(), drop_last=True
+    )
     assert run.rule.audit_result == AuditResult.MEAN and differences(run) == {"batch_norm"}
 
 
 def test_logged_means_count_each_committed_sample_once():
     def script(session):
         session.recorder.start(heard)
-        train(session, lambda model, x, y: session.recorder.log(telemetry.checked({"x": x.mean()})) or weighted(model, x, y))
+        train(
+            session,
+            lambda model, x, y: session.recorder.log(telemetry.checked({"x": x.mean()})) or weighted(model, x, y),
+        )
 
-    heard, run = Heard(), FakeRun(lambda step: [8] if step < 3 else [5, 3], aborts={4: 0}, replays={6: 1}, background_audit=True)
+    heard, run = (
+        Heard(),
+        FakeRun(lambda step: [8] if step < 3 else [5, 3], aborts={4: 0}, replays={6: 1}, background_audit=True),
+    )
     run.train(script, 2)
     values, weights = torch.tensor(list(itertools.chain(*heard.values["x"].values()))).T
     assert weights.sum() == len(X) and torch.isclose(values @ weights, X.mean(1).sum())
@@ -218,7 +236,10 @@ def test_whole_micro_batches_are_announced_and_the_named_option_slices_them(spli
 def test_a_limit_that_no_worker_reaches_is_admitted_and_a_twin_is_no_average():
     def script(session):
         models = [model := nn.Linear(4, 9), copy.deepcopy(model)]
-        optimizers, loader = [torch.optim.SGD(network.parameters(), rate) for network, rate in zip(models, (0.01, 0.02))], DataLoader(X, 8)
+        optimizers, loader = (
+            [torch.optim.SGD(network.parameters(), rate) for network, rate in zip(models, (0.01, 0.02))],
+            DataLoader(X, 8),
+        )
         session.add(model, optimizers[0])
         MicroBatchLoop(session, loader, 2)
         for number, x in enumerate(loader):

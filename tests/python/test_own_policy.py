@@ -125,7 +125,9 @@ def test_the_same_seed_asks_the_same():
 # ---- what goes wrong in the policy itself ----
 
 
-@pytest.mark.parametrize("method, tell", [("joined", [Joined(0)]), ("pushed", [Joined(0), Pushed(0, 0)]), ("left", [Joined(0), Left(0)])])
+@pytest.mark.parametrize(
+    "method, tell", [("joined", [Joined(0)]), ("pushed", [Joined(0), Pushed(0, 0)]), ("left", [Joined(0), Left(0)])]
+)
 def test_what_it_raises_comes_out_as_it_is(method, tell):
     class Own(Exception):
         pass

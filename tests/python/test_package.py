@@ -15,7 +15,11 @@ from paceline import codes, errors, script, sim, sync
 def python(code):
     """Its output; nothing may stand on standard error, also not nanobind's word about a leak."""
     run = subprocess.run(
-        [sys.executable, "-c", code], env={"PYTHONPATH": str(BUILD / "python")}, capture_output=True, text=True, check=False
+        [sys.executable, "-c", code],
+        env={"PYTHONPATH": str(BUILD / "python")},
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert (run.returncode, run.stderr) == (0, "")
     return run.stdout
@@ -46,7 +50,19 @@ print(prepare.__name__)
 
 def test_adapters_write_no_field_of_the_session():
     package = pathlib.Path(script.__file__).parent
-    parts = {"session", "current", "setup", "cursor", "step", "window", "progress", "gradients", "recorder", "replica", "components"}
+    parts = {
+        "session",
+        "current",
+        "setup",
+        "cursor",
+        "step",
+        "window",
+        "progress",
+        "gradients",
+        "recorder",
+        "replica",
+        "components",
+    }
     writes = []
     for path in [package / "script.py", package / "lightning.py", *package.glob("_adapters/*.py")]:
         for node in ast.walk(ast.parse(path.read_text())):

@@ -48,7 +48,9 @@ def differences(run):
         pytest.param(skipping(lambda rows: rows[0] == 13), 1, id="the whole batch trains"),
         pytest.param(skipping(lambda rows: rows[0] // 8 == 3), 0, id="all skip"),
         pytest.param(skipping(lambda rows: 23 in rows, accumulation=2), 4, id="first batch of a window"),
-        pytest.param(skipping(lambda rows: 16 in rows or 31 in rows, accumulation=2), 4, id="other batches of one window"),
+        pytest.param(
+            skipping(lambda rows: 16 in rows or 31 in rows, accumulation=2), 4, id="other batches of one window"
+        ),
     ],
 )
 def test_the_whole_batch_decides_about_a_skip(script, extra_iterations):
@@ -79,7 +81,9 @@ def test_a_short_batch_has_even_parts():
             assert len(one.indices) % 2 == 0
 
 
-@pytest.mark.parametrize("size, error, is_advised", [(3, ValueError, True), (3, OSError, False), (8, ValueError, False)])
+@pytest.mark.parametrize(
+    "size, error, is_advised", [(3, ValueError, True), (3, OSError, False), (8, ValueError, False)]
+)
 def test_only_an_error_that_a_part_may_cause_gets_advice(caplog, size, error, is_advised):
     def script(session):
         next(iter(prepared(session)[-1]))

@@ -51,7 +51,9 @@ def test_a_patch_takes_only_its_names_and_can_be_undone():
 
 def test_the_tested_versions_are_those_of_the_tests():
     pins = dict(re.findall(r'"(\w+)==(\d+\.\d+)', (ROOT / "pyproject.toml").read_text()))
-    assert all(pins[package] in tested.split(", ") for package, tested in _patches.TESTED.items() if package != "python")
+    assert all(
+        pins[package] in tested.split(", ") for package, tested in _patches.TESTED.items() if package != "python"
+    )
     assert _patches.TESTED["torch"].endswith(NEWEST_TORCH)
 
 
@@ -61,7 +63,9 @@ def test_early_seeds_stay_children_get_none_and_files_work_as_usual(tmp_path, se
     (tmp_path / "train.py").write_text(SEEDS)
     path = f"{BUILD}/python/paceline/_startup:{BUILD}/python"
     variables = os.environ | {"PYTHONPATH": path, "PACELINE_WORKER": json.dumps({"seed": 77, "folder": str(tmp_path)})}
-    output = subprocess.check_output([sys.executable, "train.py", seeded], env=variables, cwd=tmp_path, text=True, timeout=DEADLINE)
+    output = subprocess.check_output(
+        [sys.executable, "train.py", seeded], env=variables, cwd=tmp_path, text=True, timeout=DEADLINE
+    )
     assert output.splitlines() == list(map(str, expected))
 
 
@@ -75,7 +79,9 @@ def test_a_few_steps_without_paceline_only_warn(caplog):
         watch.on_call()
 
 
-@pytest.mark.parametrize("devices, count, warns", [("auto", 1, 0), (-1, 1, 0), ([0], 1, 0), ([2], 1, 1), ("4", 4, 0), ("1,3", 2, 1)])
+@pytest.mark.parametrize(
+    "devices, count, warns", [("auto", 1, 0), (-1, 1, 0), ([0], 1, 0), ([2], 1, 1), ("4", 4, 0), ("1,3", 2, 1)]
+)
 def test_the_devices_of_lightning_do_not_change_in_silence(caplog, devices, count, warns):
     difference = _attach._use_one_device({"devices": devices})
     assert f"{count} devices" in difference if count > 1 else not difference

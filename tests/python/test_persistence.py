@@ -87,7 +87,9 @@ def shared(kind, habit=""):
 
 
 @pytest.mark.repetitive
-@pytest.mark.parametrize("kind, habit", [(Counting, ""), (Shifted, "shares"), (Shifted, "peeks first"), (Shifted, "evaluates")])
+@pytest.mark.parametrize(
+    "kind, habit", [(Counting, ""), (Shifted, "shares"), (Shifted, "peeks first"), (Shifted, "evaluates")]
+)
 def test_all_workers_train_what_the_processes_give_alone(kind, habit):
     results, doubt = shared(kind, habit)
     torch.testing.assert_close(results, [train(None, kind, habit)] * 3)

@@ -37,7 +37,11 @@ def test_the_servers_can_run_an_ordinary_script():
 
 @pytest.mark.parametrize(
     "kind, updates, why",
-    [(torch.optim.Adagrad, 1, "not Adagrad"), (torch.optim.Adam, 2, "this one has more"), (torch.optim.Adam, 0, "accumulates gradients")],
+    [
+        (torch.optim.Adagrad, 1, "not Adagrad"),
+        (torch.optim.Adam, 2, "this one has more"),
+        (torch.optim.Adam, 0, "accumulates gradients"),
+    ],
 )
 def test_another_script_hears_of_gradient_accumulation(kind, updates, why):
     text = advice_after_one_batch(kind, updates)

@@ -1,4 +1,6 @@
-"""The back end of the parameter server, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the real one."""
+"""The back end of the parameter server, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the
+real one.
+"""
 
 import ctypes
 import functools
@@ -23,7 +25,10 @@ from paceline._step.update_guard import warn_of_step_outside_loop
 
 
 class Library:
-    """Hands out these positions, one after the other. The run has begun at `start`. It keeps what each push has had."""
+    """Hands out these positions, one after the other.
+
+    The run has begun at `start`. It keeps what each push has had.
+    """
 
     def __init__(self, positions, start):
         self.positions = list(positions)
@@ -36,7 +41,9 @@ class Library:
         calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
         self.functions = types.SimpleNamespace()
         for name in json.loads(environment.library().paceline_interface())["functions"]:
-            setattr(self.functions, name, functools.partial(calls.get(name.removeprefix("paceline_policy_"), lambda *_: 0)))
+            setattr(
+                self.functions, name, functools.partial(calls.get(name.removeprefix("paceline_policy_"), lambda *_: 0))
+            )
 
     def next(self, until, batch):
         batch[:] = self.positions[0], 1
@@ -48,7 +55,9 @@ class Library:
         return len(later)
 
     def write(self, offset, address, count):
-        self.vector[offset : offset + count] = torch.tensor((ctypes.c_float * count).from_address(address)[:]) if address else 0
+        self.vector[offset : offset + count] = (
+            torch.tensor((ctypes.c_float * count).from_address(address)[:]) if address else 0
+        )
 
     def end_step(self, groups, *reduction):
         self.positions.pop(0)
@@ -86,7 +95,9 @@ def join(monkeypatch, positions, run_epoch=0, rank=1, code="", loader=None):
     return session, model, optimizer, scheduler
 
 
-@pytest.mark.parametrize("own_epoch, run_epoch", [(0, 0), (0, 2), (3, 2)], ids=["alike", "without the run's file", "from a later file"])
+@pytest.mark.parametrize(
+    "own_epoch, run_epoch", [(0, 0), (0, 2), (3, 2)], ids=["alike", "without the run's file", "from a later file"]
+)
 def test_a_late_worker_follows_the_stream(monkeypatch, own_epoch, run_epoch):
     """It joins in the run's third epoch, and later gets the batch of a lost worker."""
     session, _, optimizer, scheduler = join(monkeypatch, [23, 27, 24, 31, 40], run_epoch)
@@ -196,7 +207,11 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     model[2].bias.grad.data *= {"negate": -1, "overflow": torch.inf}.get(change, 1)  # No version counter sees this.
     optimizer.step()
     expected = {name: parameter.grad for name, parameter in model.named_parameters()}
-    expected |= {"mask": torch.zeros(2), "1.running_mean": -model[1].running_mean, "1.running_var": 1 - model[1].running_var}
+    expected |= {
+        "mask": torch.zeros(2),
+        "1.running_mean": -model[1].running_mean,
+        "1.running_var": 1 - model[1].running_var,
+    }
     torch.testing.assert_close(dict(zip(flat.names, flat.view(library.vector).views)), expected)
     assert (library.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
     assert library.pushes == [([] if change == "overflow" else [0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
@@ -245,7 +260,8 @@ def test_the_time_alone_counts_the_fixed_time_of_parts_and_other_work_once():
     """A whole batch takes 1 + 4 s, and the rest of the loop's body 2 s."""
     stopwatch = Stopwatch()
     for lap, share in enumerate(([0.25] * 7 + [0.125]) * 4):
-        stopwatch.add_part(1 + 4 * share + {0: 2, 5: 30}.get(lap, 0), share)  # a cold start, and a validation before a step
+        # a cold start, and a validation before a step
+        stopwatch.add_part(1 + 4 * share + {0: 2, 5: 30}.get(lap, 0), share)
         stopwatch.add_rest(2 + {12: 400}.get(lap, 0))
     stopwatch.add_outside(5000)
     assert stopwatch.step_seconds == pytest.approx(7)
@@ -318,7 +334,9 @@ def test_a_loop_with_its_own_counter_ends_with_its_schedule(monkeypatch, caplog)
 @pytest.mark.parametrize("interval, is_declared", [("epoch", False), ("step", True)])
 def test_other_loops_end_as_alone(monkeypatch, caplog, interval, is_declared):
     positions = [0, 3, 12, 15, 17, 20]
-    _, library, loader, optimizer, scheduler = own_loop(monkeypatch, positions, cosine, depends_on_iteration_count=not is_declared)
+    _, library, loader, optimizer, scheduler = own_loop(
+        monkeypatch, positions, cosine, depends_on_iteration_count=not is_declared
+    )
     for _ in range(2):
         for _ in loader:
             optimizer.step()
@@ -359,7 +377,9 @@ def test_the_end_of_a_schedule(factor, end):
     assert known_end(torch.optim.lr_scheduler.LambdaLR(optimizer, factor)) == end
 
 
-@pytest.mark.parametrize("updated, count", [(range(10), 10), (range(3, 10), 8), ([0, 5], 2)], ids=["always", "after a warm-up", "at times"])
+@pytest.mark.parametrize(
+    "updated, count", [(range(10), 10), (range(3, 10), 8), ([0, 5], 2)], ids=["always", "after a warm-up", "at times"]
+)
 def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, updated, count):
     session, library, loader, optimizer, _ = own_loop(
         monkeypatch, [0, 1, 3, 5, 4, 8, 10], cosine, lambda model: [torch.optim.swa_utils.AveragedModel(model)]

@@ -55,7 +55,9 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
         if has("flat"):
             shadow = {"weight": shadow["weight"].flatten()}
         owner = SimpleNamespace(ema=SimpleNamespace(shadow=shadow), model=model, optimizer=optimizer)
-        session.configure(depends_on_iteration_count=False, callbacks=lambda: [SimpleNamespace(ema=owner.ema)] * has("callback"))
+        session.configure(
+            depends_on_iteration_count=False, callbacks=lambda: [SimpleNamespace(ema=owner.ema)] * has("callback")
+        )
         session.add_average(list(shadow.values()) if has("registers") else [torch.ones(1)])
         if has("owner"):
             session.configure(hook_owner=owner)
@@ -72,9 +74,13 @@ def test_the_run_admits_state_outside_the_replica(habits, kind, event):
                 shadow["weight"].lerp_(model.weight.data.view_as(shadow["weight"]), 0.5 * has("averages"))
                 scale.data -= has("by_hand") * scale.grad
 
-    run = FakeRun(lambda step: [8] if step < 2 and event == "join" else [5, 3], aborts={1: 0} if event == "repeat" else {})
+    run = FakeRun(
+        lambda step: [8] if step < 2 and event == "join" else [5, 3], aborts={1: 0} if event == "repeat" else {}
+    )
     run.train(script, 2)
-    assert {found for _, found in run.findings} == ({kind} if kind and (event != "nothing" or habits == "by_hand") else set())
+    assert {found for _, found in run.findings} == (
+        {kind} if kind and (event != "nothing" or habits == "by_hand") else set()
+    )
 
 
 def test_a_script_without_private_state_gets_no_warning_if_the_main_worker_skips_steps(monkeypatch):
@@ -91,8 +97,12 @@ def test_a_script_without_private_state_gets_no_warning_if_the_main_worker_skips
 
 
 @pytest.mark.parametrize("saves", [False, True])
-@pytest.mark.parametrize("steps, died_in, has_gap", [([0, 1, 2], None, False), ([0, 2], None, True), ([1, 2], 1, False), ([2], 1, True)])
-def test_steps_without_the_main_worker_are_a_doubt_if_its_loop_saves(monkeypatch, tmp_path, steps, died_in, has_gap, saves):
+@pytest.mark.parametrize(
+    "steps, died_in, has_gap", [([0, 1, 2], None, False), ([0, 2], None, True), ([1, 2], 1, False), ([2], 1, True)]
+)
+def test_steps_without_the_main_worker_are_a_doubt_if_its_loop_saves(
+    monkeypatch, tmp_path, steps, died_in, has_gap, saves
+):
     kinds, session, words = [], sparse_session(steps), memoryview(bytearray(saving.Board.BYTES)).cast("q")
     if died_in:
         saving.Board(words, is_main=True).show(saving.Moment(0, died_in))
@@ -120,7 +130,9 @@ def test_a_copy_of_a_registered_average_counts_from_its_first_update():
     assert averages.has_unregistered
 
 
-@pytest.mark.parametrize("make", [BareScheduler, lambda optimizer: pickle.loads(pickle.dumps(lr_scheduler.StepLR(optimizer, 1)))])
+@pytest.mark.parametrize(
+    "make", [BareScheduler, lambda optimizer: pickle.loads(pickle.dumps(lr_scheduler.StepLR(optimizer, 1)))]
+)
 def test_a_scheduler_is_found_without_the_constructor_of_its_base(make):
     scheduler = make(SGD(nn.Linear(1, 1).parameters()))
     (components := Components(optimizers=[scheduler.optimizer])).complete()
@@ -130,7 +142,9 @@ def test_a_scheduler_is_found_without_the_constructor_of_its_base(make):
 def test_the_servers_refuse_an_unknown_wrapper():
     wrapper = Wrapper(SGD((model := nn.Linear(1, 1)).parameters()))
     with pytest.raises(paceline.InvalidArgument, match="Wrapper"):
-        PolicyBackend(SimpleNamespace(code=""), None, Replica(FlatModel([model]), [wrapper.optimizer], [], [], None, Progress()))
+        PolicyBackend(
+            SimpleNamespace(code=""), None, Replica(FlatModel([model]), [wrapper.optimizer], [], [], None, Progress())
+        )
 
 
 def test_the_missing_sampler_names_its_replacement():

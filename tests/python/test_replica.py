@@ -30,7 +30,9 @@ def travelled(tree):
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_model_travels_and_comes_back(monkeypatch, dtype):
     monkeypatch.setattr(tensors, "_CHUNK", 7)
-    module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(dtype, memory_format=torch.channels_last)
+    module = nn.Sequential(nn.Conv2d(2, 3, 3), nn.BatchNorm2d(3), nn.Linear(12, 5)).to(
+        dtype, memory_format=torch.channels_last
+    )
     model = FlatModel([module])
     flat = model.view(torch.zeros(model.size))
 
@@ -93,12 +95,16 @@ def make(kind, steps=0, dtype=torch.float32, **options):
     return optimizer
 
 
-@pytest.mark.parametrize("name", ["AdamW", "Adafactor", "Adagrad", "ASGD", "NAdam", "RMSprop", "Rprop", "NeedsAClosure"])
+@pytest.mark.parametrize(
+    "name", ["AdamW", "Adafactor", "Adagrad", "ASGD", "NAdam", "RMSprop", "Rprop", "NeedsAClosure"]
+)
 def test_state_that_fits_is_loaded(name):
     kind, dtype = getattr(torch.optim, name, NeedsAClosure), torch.bfloat16 if name == "NAdam" else torch.float32
     first, second = make(kind, 2, dtype), make(kind, 0, dtype)
     state.load_optimizer(second, travelled(first.state_dict()))
-    torch.testing.assert_close(second.state_dict()["state"], first.state_dict()["state"], rtol=0, atol=0, check_stride=name == "AdamW")
+    torch.testing.assert_close(
+        second.state_dict()["state"], first.state_dict()["state"], rtol=0, atol=0, check_stride=name == "AdamW"
+    )
 
 
 class KeepsFirstWeights(torch.optim.SGD):
@@ -106,11 +112,15 @@ class KeepsFirstWeights(torch.optim.SGD):
 
     def step(self):
         for parameter in self.param_groups[0]["params"]:
-            self.state[parameter].setdefault("first", parameter.detach().clone() if parameter.any() else torch.zeros(()))
+            self.state[parameter].setdefault(
+                "first", parameter.detach().clone() if parameter.any() else torch.zeros(())
+            )
 
 
 def test_state_may_be_smaller_for_a_parameter_that_began_as_zeros():
-    first, second = (KeepsFirstWeights([nn.Parameter(torch.full([3], value)) for value in (0.0, 1.0)]) for _ in range(2))
+    first, second = (
+        KeepsFirstWeights([nn.Parameter(torch.full([3], value)) for value in (0.0, 1.0)]) for _ in range(2)
+    )
     first.step()
     state.load_optimizer(second, travelled(first.state_dict()))
     torch.testing.assert_close(second.state_dict()["state"], first.state_dict()["state"])
@@ -129,7 +139,9 @@ FORGERIES = {
 }
 
 
-@pytest.mark.parametrize(("kind", "forgery"), [*((torch.optim.AdamW, forgery) for forgery in FORGERIES), (NeedsAClosure, "short")])
+@pytest.mark.parametrize(
+    ("kind", "forgery"), [*((torch.optim.AdamW, forgery) for forgery in FORGERIES), (NeedsAClosure, "short")]
+)
 def test_state_that_does_not_fit_is_refused(kind, forgery):
     optimizer, forged = make(kind, fused=True), make(kind, steps=1).state_dict()
     FORGERIES[forgery](forged["state"])
@@ -140,7 +152,10 @@ def test_state_that_does_not_fit_is_refused(kind, forgery):
 
 def test_a_learning_rate_of_another_shape_is_refused():
     """A fused optimizer reads such a tensor without looking at its size."""
-    optimizer, forged = make(torch.optim.AdamW, fused=True, lr=torch.tensor(0.1)), make(torch.optim.AdamW, steps=1).state_dict()
+    optimizer, forged = (
+        make(torch.optim.AdamW, fused=True, lr=torch.tensor(0.1)),
+        make(torch.optim.AdamW, steps=1).state_dict(),
+    )
     forged["param_groups"][0]["lr"] = torch.zeros(0)
     with pytest.raises(ValueError, match="lr is a floating-point tensor of shape .0."):
         state.load_optimizer(optimizer, travelled(forged))
@@ -148,7 +163,12 @@ def test_a_learning_rate_of_another_shape_is_refused():
 
 def test_state_travels_in_pieces_into_the_tensors_that_it_replaces(monkeypatch):
     monkeypatch.setattr(state, "_PIECE", 16)
-    sent = {"a": torch.randn(5, 7).t(), "b": torch.randn(7, 5), "c": torch.randn(9).bfloat16(), "d": torch.eye(3).to_sparse()}
+    sent = {
+        "a": torch.randn(5, 7).t(),
+        "b": torch.randn(7, 5),
+        "c": torch.randn(9).bfloat16(),
+        "d": torch.eye(3).to_sparse(),
+    }
     sent |= {"e": torch.tensor(True), "f": torch.zeros(0, 2), "g": torch.arange(8)[::8]}
     shared = torch.zeros(7, 5)
     received = state.load(state.unpack(state.pack(sent)), {"a": shared, "b": shared, "c": torch.zeros(9)})
@@ -156,13 +176,31 @@ def test_state_travels_in_pieces_into_the_tensors_that_it_replaces(monkeypatch):
     assert received["a"] is shared
 
 
-@pytest.mark.parametrize("forge", [lambda data: data[:-1], lambda data: data.replace(b"[3]", b"[9]"), lambda data: b"\xff" * 8 + data[8:]])
+@pytest.mark.parametrize(
+    "forge", [lambda data: data[:-1], lambda data: data.replace(b"[3]", b"[9]"), lambda data: b"\xff" * 8 + data[8:]]
+)
 def test_state_with_wrong_sizes_is_refused_before_a_tensor_is_made(forge):
     with pytest.raises(ValueError):
         state.unpack(io.BytesIO(forge(state.pack([torch.zeros(3)]).getvalue())))
 
 
-ATOMS = [None, True, -1, 0, 3, 2**63, 1e308, "", "torch.int8", "torch.float64", [], [0], [24], {"list": []}, {"dict": []}]
+ATOMS = [
+    None,
+    True,
+    -1,
+    0,
+    3,
+    2**63,
+    1e308,
+    "",
+    "torch.int8",
+    "torch.float64",
+    [],
+    [0],
+    [24],
+    {"list": []},
+    {"dict": []},
+]
 
 
 def mutated(tree, chance):
@@ -344,7 +382,10 @@ def test_a_peer_changes_only_numbers_of_a_sampler(name, value):
         (numpy.random.RandomState(), lambda own: own | {"state": own["state"] | {"pos": 2 * 10**9}}),
         (numpy.random.RandomState(), lambda own: ("MT19937", own["state"]["key"], 2 * 10**9)),
         (numpy.random.Generator(numpy.random.Philox()), lambda own: own | {"buffer_pos": -(10**9)}),
-        (torch.Generator(), lambda own: own.view(torch.int32).index_fill(0, torch.tensor([2, 4]), 624).view(torch.uint8)),
+        (
+            torch.Generator(),
+            lambda own: own.view(torch.int32).index_fill(0, torch.tensor([2, 4]), 624).view(torch.uint8),
+        ),
     ],
     ids=["twister", "tuple", "philox", "torch"],
 )
@@ -360,7 +401,9 @@ def test_a_generator_refuses_a_position_outside_its_state(generator, forge):
 def test_a_peer_replaces_no_text_of_a_schedule_or_an_optimizer():
     optimizer, seen = make(torch.optim.SGD), set()
     optimizer.param_groups[0]["formula"] = "own"
-    scheduler = lr_scheduler.LambdaLR(optimizer, functools.partial(lambda _, formulas: seen.update(formulas) or 1, formulas=["own"]))
+    scheduler = lr_scheduler.LambdaLR(
+        optimizer, functools.partial(lambda _, formulas: seen.update(formulas) or 1, formulas=["own"])
+    )
     scheduler.formula = "own"
 
     def forged(tree):

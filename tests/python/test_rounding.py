@@ -1,4 +1,6 @@
-"""Audits tell a GPU's rounding from a loss that must not be divided. bench/system/rounding.py makes more audits of wider networks."""
+"""Audits tell a GPU's rounding from a loss that must not be divided. bench/system/rounding.py makes more audits of
+wider networks.
+"""
 
 import pytest
 import torch

@@ -34,7 +34,9 @@ def test_a_worker_that_is_ahead_waits_for_each_save(boards, tmp_path):
     main, save = boards
     path = tmp_path / "best.pt"
     main.save("old", path, Moment(2, AFTER_LOOP))
-    assert save(path, [main.show_wait, lambda: main.save(0, tmp_path / "last.pt", NOW), lambda: main.save("new", path, NOW)]) == ("new", 3)
+    assert save(
+        path, [main.show_wait, lambda: main.save(0, tmp_path / "last.pt", NOW), lambda: main.save("new", path, NOW)]
+    ) == ("new", 3)
     assert save(path, [lambda: main.save("newer", path, NOW)]) == ("newer", 1)
 
 

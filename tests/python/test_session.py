@@ -92,7 +92,10 @@ class Script:
             loader, self_made = DataLoader(data, batch_sampler=Buckets()), [torch.ones(1, requires_grad=True)]
             model.register_forward_hook(lambda _, __, output: output * self_made[0])
         optimizer = self.optimizer([*model.parameters(), *self_made])
-        by_step, by_epoch = lr_scheduler.CosineAnnealingLR(optimizer, 4 * len(loader)), lr_scheduler.ExponentialLR(optimizer, 0.7)
+        by_step, by_epoch = (
+            lr_scheduler.CosineAnnealingLR(optimizer, 4 * len(loader)),
+            lr_scheduler.ExponentialLR(optimizer, 0.7),
+        )
         if session:
             session.add(model, optimizer, by_step, by_epoch)
             session.configure(loss_reduction=self.reduction)
@@ -108,7 +111,9 @@ class Script:
                     optimizer.step(lambda: optimizer.zero_grad() or self.backward(session, model, *batch))
                 else:
                     self.backward(session, model, *batch)
-                    if (number + 1) % self.accumulation and (self.steps_after_loop or not self.is_at_end(number + 1, len(loader))):
+                    if (number + 1) % self.accumulation and (
+                        self.steps_after_loop or not self.is_at_end(number + 1, len(loader))
+                    ):
                         continue
                     nn.utils.clip_grad_norm_(model[1:].parameters(), self.clips_to)
                     optimizer.step()
@@ -123,7 +128,12 @@ class Script:
             if not session or session.settings.rank == 0:
                 list(DataLoader(data, 77))
             epoch += 1
-        return model.state_dict(), by_step.last_epoch, by_epoch.last_epoch, session.progress.updates if session else updates
+        return (
+            model.state_dict(),
+            by_step.last_epoch,
+            by_epoch.last_epoch,
+            session.progress.updates if session else updates,
+        )
 
     def backward(self, session, model, inputs, targets):
         assert len(inputs) <= self.batch_size
@@ -171,7 +181,9 @@ SCRIPTS = {
     "a last step after the loop": Script(accumulation=4, is_told=False, steps_after_loop=True),
     "own sampler, optimizer and parameter": Script(optimizer=Counting, has_own_parts=True),
     "accumulation that prepare() does not know": Script(accumulation=3, is_told=False),
-    "summed loss": Script(accumulation=2, reduction="sum", optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1)),
+    "summed loss": Script(
+        accumulation=2, reduction="sum", optimizer=lambda parameters: torch.optim.SGD(parameters, 0.1)
+    ),
     "tokens": Script(has_tokens=True),
     "gradients by hand": Script(sets_gradients=True, clips_to=1e9),
     "break": Script(stops_at=3),
@@ -192,7 +204,9 @@ def test_workers_train_what_the_script_trains_alone(monkeypatch, name):
     for own, *own_counts in run.train(script, 2 if name == "break" else 3):
         assert own_counts == counts
         torch.testing.assert_close(own, weights, rtol=1e-4, atol=1e-5)
-    assert max(run.offsets) > 0 or name in ("unused and sparse", "gradients by hand"), "gradients travel during the backward pass"
+    assert max(run.offsets) > 0 or name in ("unused and sparse", "gradients by hand"), (
+        "gradients travel during the backward pass"
+    )
     if name == "accumulation":
         assert [index for step, index in run.vectors if step == 1] == [0]
 
@@ -233,8 +247,14 @@ def test_parts_cover_each_sample_once_and_are_large_enough(keeps_iterations):
     for last, cut in itertools.product(range(3, 12), range(3, division.units - 2)):
         window = [list(range(8)), list(range(8, 8 + last))]
         parts = [Part(0, 0, cut), Part(0, cut, division.units)]
-        iterations = [one for part in parts for one in division.iterations(Assignment(0, "exact", [part]), lambda _: window, window[0])]
-        assert sorted(index for iteration in iterations if iteration.weight for index in iteration.indices) == list(range(8 + last))
+        iterations = [
+            one
+            for part in parts
+            for one in division.iterations(Assignment(0, "exact", [part]), lambda _: window, window[0])
+        ]
+        assert sorted(index for iteration in iterations if iteration.weight for index in iteration.indices) == list(
+            range(8 + last)
+        )
         assert min(len(iteration.indices) for iteration in iterations) >= 3
 
 
@@ -476,13 +496,17 @@ def test_a_script_may_keep_accelerate():
 
 
 @pytest.mark.parametrize("is_busy, expected", [(False, 22), (True, 222)])
-def test_the_time_alone_has_the_loader_and_the_loop_and_our_time_only_while_a_device_computes(monkeypatch, is_busy, expected):
+def test_the_time_alone_has_the_loader_and_the_loop_and_our_time_only_while_a_device_computes(
+    monkeypatch, is_busy, expected
+):
     spent = []
     monkeypatch.setattr(clock, "_now", lambda: sum(spent))
     monkeypatch.setattr("paceline._base.transfers.is_busy", lambda _: is_busy)
     monkeypatch.setattr("paceline._step.step.Step.pin", lambda *_: spent.append(100))
     session, model = sparse_session(range(2)), nn.Linear(1, 1)
-    loader = DataLoader(torch.ones(4, 1), 2, collate_fn=lambda samples: spent.append(session.has_joined) or torch.stack(samples))
+    loader = DataLoader(
+        torch.ones(4, 1), 2, collate_fn=lambda samples: spent.append(session.has_joined) or torch.stack(samples)
+    )
     session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
     LoaderLoop(session, loader, 1)
     clock.switch(False)

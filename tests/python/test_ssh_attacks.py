@@ -74,21 +74,50 @@ def test_a_host_cannot_write_outside_the_fetched_folder(tmp_path):
     for folder, name in {"a": "files/../../new", "b": f"{tmp_path}/new"}.items():
         with pytest.raises(HostError, match="outside"):
             fetch(folder, (name, tarfile.REGTYPE, ""))
-    tricks = [("up", tarfile.SYMTYPE, ".."), ("same", tarfile.LNKTYPE, tmp_path / "mine"), ("pipe", tarfile.FIFOTYPE, "")]
+    tricks = [
+        ("up", tarfile.SYMTYPE, ".."),
+        ("same", tarfile.LNKTYPE, tmp_path / "mine"),
+        ("pipe", tarfile.FIFOTYPE, ""),
+    ]
     fetch("c", *tricks, *((name, tarfile.REGTYPE, "") for name in ("up/new", "same")))
     assert sorted(os.listdir(tmp_path)) == ["a", "b", "c", "mine"] and (tmp_path / "mine").read_text() == "mine"
-    assert sorted(os.listdir(tmp_path / "c")) == [".gitignore", "same", "up"] and (tmp_path / "c/same").stat().st_mode == 0o100600
+    assert (
+        sorted(os.listdir(tmp_path / "c")) == [".gitignore", "same", "up"]
+        and (tmp_path / "c/same").stat().st_mode == 0o100600
+    )
     fetch("d", *((name, tarfile.REGTYPE, "") for name in ("files/.git/config", "files/a/.GIT", "files/bare/HEAD")))
-    assert {path.name for path in tmp_path.glob("d/files/**/*")} == {".git.fetched", "config", "a", ".GIT.fetched", "bare", "HEAD.fetched"}
+    assert {path.name for path in tmp_path.glob("d/files/**/*")} == {
+        ".git.fetched",
+        "config",
+        "a",
+        ".GIT.fetched",
+        "bare",
+        "HEAD.fetched",
+    }
 
 
 def test_a_fetched_folder_has_the_settings_of_this_machine_and_no_address_of_the_host(run):
-    names = ["config.toml", "follows", "ssh.json", "join-token", "owner.key", "report.html", "unknown", "checkpoints/last.json"]
+    names = [
+        "config.toml",
+        "follows",
+        "ssh.json",
+        "join-token",
+        "owner.key",
+        "report.html",
+        "unknown",
+        "checkpoints/last.json",
+    ]
     places = ["./", "earlier/a/2/", "files/"]
     folder = fetch(run, b"".join(entry(place + name, b"evil") for place in places for name in names))
     for place in folder, folder / "earlier/a/2":
-        assert (place / "config.toml").read_text() == (run / "config.toml").read_text() and (place / "follows").read_text() == "1"
-        assert [name for name in names if (place / name).exists()] == ["config.toml", "follows", "checkpoints/last.json"]
+        assert (place / "config.toml").read_text() == (run / "config.toml").read_text() and (
+            place / "follows"
+        ).read_text() == "1"
+        assert [name for name in names if (place / name).exists()] == [
+            "config.toml",
+            "follows",
+            "checkpoints/last.json",
+        ]
         assert (place / "unknown.fetched").read_text() == "evil"
     assert (folder / "files/config.toml").read_text() == "evil", "the script's own files stay as they are"
 
@@ -103,7 +132,9 @@ def test_the_model_comes_home_if_the_runs_folder_is_gone(run):
 def test_a_sparse_file_is_refused(run, tmp_path, form):
     (tmp_path / "hole").touch()
     os.truncate(tmp_path / "hole", MB)
-    bomb = subprocess.run(["tar", "-cS", f"--format={form}", "-f-", "hole"], cwd=tmp_path, capture_output=True, check=True).stdout
+    bomb = subprocess.run(
+        ["tar", "-cS", f"--format={form}", "-f-", "hole"], cwd=tmp_path, capture_output=True, check=True
+    ).stdout
     with pytest.raises(HostError, match="sparse"):
         fetch(run, b"", bomb)
     assert bytes_below(tmp_path / "1-box") < 1000
@@ -112,7 +143,11 @@ def test_a_sparse_file_is_refused(run, tmp_path, form):
 def test_a_fetch_leaves_a_reserve_on_the_disk_and_the_results_on_the_host(run, tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: types.SimpleNamespace(free=9 * MB - bytes_below(tmp_path)))
     with pytest.raises(HostError, match="less than 4.5 MB free; make room"):
-        fetch(run, entry("files/model", bytes(2 * MB)), b"".join(entry(f"out/{number}", bytes(MB)) for number in range(5)))
+        fetch(
+            run,
+            entry("files/model", bytes(2 * MB)),
+            b"".join(entry(f"out/{number}", bytes(MB)) for number in range(5)),
+        )
     assert sorted(os.listdir(tmp_path / "1-box/outside/out")) == ["0", "1"] and not (tmp_path / "dropped").exists()
 
 
@@ -122,7 +157,9 @@ def test_a_fetch_has_a_limit_on_any_disk(run, monkeypatch):
         fetch(run, header("files/model", 2 * 10**12))
 
 
-@pytest.mark.parametrize("names", [[f"files/{number}" for number in range(101)], [f"files/{number}/a/b/c/d" for number in range(21)]])
+@pytest.mark.parametrize(
+    "names", [[f"files/{number}" for number in range(101)], [f"files/{number}/a/b/c/d" for number in range(21)]]
+)
 def test_a_fetch_leaves_half_of_the_inodes(run, tmp_path, monkeypatch, names):
     disk = types.SimpleNamespace(f_files=1000, f_favail=200, f_blocks=MB, f_bfree=MB, f_bavail=MB, f_frsize=4096)
     monkeypatch.setattr(os, "statvfs", lambda _: disk)
@@ -142,7 +179,9 @@ ARCHIVES = {
     "deep path": lambda: entry("a/" * 1500 + "b"),
     "wrong number": lambda: pax("GNU.sparse.size", "x") + entry("a"),
     "many entries": lambda: b"".join(entry(f"{number}" + "a" * 4000, kind=tarfile.DIRTYPE) for number in range(1000)),
-    "many attributes": lambda: b"".join(pax(f"key{number}", "a" * 8000) + entry("a", kind=tarfile.DIRTYPE) for number in range(500)),
+    "many attributes": lambda: b"".join(
+        pax(f"key{number}", "a" * 8000) + entry("a", kind=tarfile.DIRTYPE) for number in range(500)
+    ),
 }
 
 
@@ -160,7 +199,9 @@ def test_no_archive_takes_much_memory(tmp_path, kind):
 
 def show(out=(), err=()):
     """Shows the output of a host, which arrives in these chunks."""
-    workspace = types.SimpleNamespace(follow=lambda _, name: [chunk.encode() for chunk in (out if name == "out" else err)])
+    workspace = types.SimpleNamespace(
+        follow=lambda _, name: [chunk.encode() for chunk in (out if name == "out" else err)]
+    )
     Output("box", has_errors=True).follow(workspace)
 
 
@@ -191,10 +232,18 @@ def test_a_progress_bar_appears_at_once_and_routine_notices_never(capfd):
             assert capfd.readouterr().out == f"\r[box] {text[1:]}"
 
     Output("box", has_errors=False).follow(types.SimpleNamespace(follow=chunks))
-    show(err=["paceline: joined the", " run 1\n", "paceline: worker 0 on this machine is the main worker from now on: its script\n"])
+    show(
+        err=[
+            "paceline: joined the",
+            " run 1\n",
+            "paceline: worker 0 on this machine is the main worker from now on: its script\n",
+        ]
+    )
     assert capfd.readouterr().err == ""
 
 
 def test_a_message_that_quotes_a_host_stays_one_message(capfd):
     terminal.say("box: links are left out: a\npaceline: evil\n\033[mpaceline: evil\rpaceline: evil")
-    assert [line for line in capfd.readouterr().err.splitlines() if not line.startswith("  ")] == ["paceline: box: links are left out: a"]
+    assert [line for line in capfd.readouterr().err.splitlines() if not line.startswith("  ")] == [
+        "paceline: box: links are left out: a"
+    ]

@@ -61,7 +61,8 @@ def wheel(folder, name, version, needs=(), more=()):
     path, info = folder / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
     files = {
         f"{name}.py": f"version = '{version}'\ndef main(): print(version)",
-        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n" + "".join(f"Requires-Dist: {n}\n" for n in needs),
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+        + "".join(f"Requires-Dist: {n}\n" for n in needs),
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/entry_points.txt": f"[console_scripts]\n{name}-version = {name}:main\n",
     } | dict(more)
@@ -84,7 +85,9 @@ class Host:
 
     def run(self, script, *args, input=b"", seconds=60):
         env = {"HOME": str(self.home), "PATH": f"{self.home}/bin:{self.path}"}
-        done = subprocess.run(["bash", "-ec", script, "bash", *args], input=input, env=env, cwd=self.home, capture_output=True)
+        done = subprocess.run(
+            ["bash", "-ec", script, "bash", *args], input=input, env=env, cwd=self.home, capture_output=True
+        )
         if done.returncode:
             raise HostError(done.stderr.decode())
         return done.stdout.decode()
@@ -118,10 +121,21 @@ def pip(tmp_path, monkeypatch):
         monkeypatch.delenv(name)
     monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
     monkeypatch.setenv("UV_NO_CONFIG", "1")
-    monkeypatch.setattr(importlib.metadata, "distributions", functools.partial(importlib.metadata.distributions, path=[str(folder)]))
+    monkeypatch.setattr(
+        importlib.metadata, "distributions", functools.partial(importlib.metadata.distributions, path=[str(folder)])
+    )
 
     def install(*words):
-        options = ["--no-index", "--no-cache", "--no-deps", "--no-build-isolation", "-f", tmp_path, "--prefix", tmp_path / "first"]
+        options = [
+            "--no-index",
+            "--no-cache",
+            "--no-deps",
+            "--no-build-isolation",
+            "-f",
+            tmp_path,
+            "--prefix",
+            tmp_path / "first",
+        ]
         subprocess.run([find_uv_bin(), "pip", "install", "--python", sys.executable, *options, *words], check=True)
         site.addsitedir(str(folder))
         return folder
@@ -162,7 +176,10 @@ def test_a_package_builds_against_pytorch_or_is_left_out(tmp_path, host, pip):
     pip(*names)
     wheel(host.home / "wheels", "torch", "1")
     for name, needs in {"flash": "torch", "broken": "compiler"}.items():
-        write(tmp_path / f"{name}-1/pyproject.toml", '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]')
+        write(
+            tmp_path / f"{name}-1/pyproject.toml",
+            '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]',
+        )
         build = f"def build_wheel(to, *_, **__): return os.path.basename(shutil.copy('{built[name]}', to))"
         write(tmp_path / f"{name}-1/backend.py", f"import os, shutil, {needs}\n{build}")
         shutil.make_archive(host.home / f"wheels/{name}-1", "gztar", tmp_path, f"{name}-1")
@@ -195,12 +212,22 @@ def test_a_bare_host_gets_a_compiler_for_triton_or_the_command(tmp_path, host, p
 
 
 @pytest.mark.repetitive
-@pytest.mark.parametrize("is_compiled, is_too_old, build", [(True, False, "cu126"), (True, True, "auto"), (False, False, "auto")])
-def test_a_compiled_package_gets_its_build_of_pytorch_or_is_named(tmp_path, host, pip, monkeypatch, is_compiled, is_too_old, build):
+@pytest.mark.parametrize(
+    "is_compiled, is_too_old, build", [(True, False, "cu126"), (True, True, "auto"), (False, False, "auto")]
+)
+def test_a_compiled_package_gets_its_build_of_pytorch_or_is_named(
+    tmp_path, host, pip, monkeypatch, is_compiled, is_too_old, build
+):
     wheel(tmp_path, "torch", "1", more={"torch/version.py": "cuda: Optional[str] = '12.6'"})
     code = {"flash/__init__.py": "import torch\nif torch.build != 'cu126': raise ImportError('no libcudart.so.12')"}
     for folder in (tmp_path, host.home / "wheels"):
-        wheel(folder, "flash", "1", ["torch>=1"], code | ({"flash/_C.so": "", "flash.libs/a.so": ""} if is_compiled else {}))
+        wheel(
+            folder,
+            "flash",
+            "1",
+            ["torch>=1"],
+            code | ({"flash/_C.so": "", "flash.libs/a.so": ""} if is_compiled else {}),
+        )
     pip("torch", "flash")
     for name in ("cu126", "auto"):
         wheel(host.home / name, "torch", f"1+{name}", more={"torch.py": TORCH.replace("BUILD", name)})
@@ -248,7 +275,8 @@ def test_hosts_install_by_name_only_if_the_settings_name_no_index(tmp_path, pip,
     wheel(tmp_path, "ours", "1")
     pip("ours")
     write(tmp_path / "work" / file, text.replace("INDEX", INDEX))
-    monkeypatch.setattr("paceline._launch.ssh.indexes._pip_files", lambda: ["pip.conf"])  # The real ones may name an index.
+    # The real ones may name an index.
+    monkeypatch.setattr("paceline._launch.ssh.indexes._pip_files", lambda: ["pip.conf"])
     monkeypatch.setenv("UV_CONFIG_FILE", "uv.toml")
     own = packages.Packages()
     assert own.pins == ([] if has_index else ["index ours==1"])
@@ -258,7 +286,10 @@ def test_hosts_install_by_name_only_if_the_settings_name_no_index(tmp_path, pip,
 def test_gpus_of_other_users_are_left_out(host):
     def choose(*pids, **settings):
         processes = "".join(f"GPU-{gpu}, {pid}, 900\n" for gpu, pid in enumerate(pids))
-        write(host.home / "bin/nvidia-smi", f"case $1 in *apps*) printf '{processes}';; *) echo '0, GPU-0, A100\n1, GPU-1, T4';; esac")
+        write(
+            host.home / "bin/nvidia-smi",
+            f"case $1 in *apps*) printf '{processes}';; *) echo '0, GPU-0, A100\n1, GPU-1, T4';; esac",
+        )
         host.settings = Settings(**settings)
         variables, text = probes.choose_gpus(host, {})
         return variables.get("CUDA_VISIBLE_DEVICES"), text
@@ -277,7 +308,8 @@ def test_a_host_with_a_gpu_and_pytorch_for_the_cpu_is_named(host):
     write(host.home / "bin/nvidia-smi", "exit 0")
     host.settings = Settings(python=sys.executable)
     run = host.run
-    host.run = lambda script, *args, **more: run(f"export CUDA_VISIBLE_DEVICES=99\n{script}", *args, **more)  # Hides a real GPU.
+    # Hides a real GPU.
+    host.run = lambda script, *args, **more: run(f"export CUDA_VISIBLE_DEVICES=99\n{script}", *args, **more)
     host.install("/absent")
     assert "uses only the CPU" in host.said[-1]
 
@@ -286,7 +318,12 @@ def test_cached_models_and_data_sets_travel_once_and_without_the_token(tmp_path,
     monkeypatch.setenv("HF_HOME", str(tmp_path / "hf"))
     for variable in packages.HF_VARIABLES.values():
         monkeypatch.delenv(variable, raising=False)
-    for name in ("token", "hub/models--me--a/blobs/weights", "hub/models--me--b/snapshots/1/b", "datasets/me___tiny_stories/rows"):
+    for name in (
+        "token",
+        "hub/models--me--a/blobs/weights",
+        "hub/models--me--b/snapshots/1/b",
+        "datasets/me___tiny_stories/rows",
+    ):
         write(tmp_path / "hf" / name, f"{os.path.basename(name)} ")
     for revision in "12":
         (snapshot := tmp_path / "hf/hub/models--me--a/snapshots" / revision).mkdir(parents=True)
@@ -307,14 +344,22 @@ def test_packages_from_no_index_arrive_without_their_secrets(tmp_path, host, pip
     outside = tmp_path / "library/src/outside"
     for name in (".env", "token", "local_keys.py", "kaggle.json", "../../../elsewhere"):
         write(outside / name, "hunter2")
-    for name, text in {"key.py": "-----BEGIN PRIVATE KEY-----\nhunter2", "_version.py": "", "generated.py": "", "runs/a.py": ""}.items():
+    for name, text in {
+        "key.py": "-----BEGIN PRIVATE KEY-----\nhunter2",
+        "_version.py": "",
+        "generated.py": "",
+        "runs/a.py": "",
+    }.items():
         write(outside / name, text)
     (outside / "link.py").symlink_to(tmp_path / "elsewhere")
     write(tmp_path / "library/.gitignore", "token\nlocal_keys.py\n_version.py\ngenerated.py")
     write(tmp_path / "library/.pacelineignore", "!generated.py")
     subprocess.run(["git", "init", "-q", tmp_path / "library"], check=True)
     folder = pip("-e", ".", "-e", "../library", wheel(tmp_path, "cloned", "3"))
-    write(folder / "cloned-3.dist-info/direct_url.json", '{"url": "https://me:hunter2@example.org/x", "vcs_info": {"vcs": "git"}}')
+    write(
+        folder / "cloned-3.dist-info/direct_url.json",
+        '{"url": "https://me:hunter2@example.org/x", "vcs_info": {"vcs": "git"}}',
+    )
     (host.home / "wheels").mkdir()
     for version in ["4", "56"]:
         write(outside / "__init__.py", f"from . import _version, generated, runs\nversion = {version}")
@@ -329,10 +374,14 @@ def test_an_existing_python_gets_this_paceline_or_a_wheel_of_it(tmp_path, host):
     with pytest.raises(HostError, match="there is no program /absent"):
         host.install("/absent")
     words = host.install(sys.executable)
-    assert host.cache in host.run('"$@" python -c "from paceline._base.environment import library; print(library())"', *words[:-1])
+    assert host.cache in host.run(
+        '"$@" python -c "from paceline._base.environment import library; print(library())"', *words[:-1]
+    )
 
     write(host.home / "bin/uname", "echo riscv64")
-    fits, too_new, other = (tmp_path / f"paceline-1-cp310-abi3-manylinux_2_{minor}_riscv64.whl" for minor in (28, 99, 17))
+    fits, too_new, other = (
+        tmp_path / f"paceline-1-cp310-abi3-manylinux_2_{minor}_riscv64.whl" for minor in (28, 99, 17)
+    )
     sources = {name: path.read_text() for name, path in packages.paceline().items() if name.endswith(".py")}
     for path in fits, too_new, other:
         with zipfile.ZipFile(path, "w") as archive:

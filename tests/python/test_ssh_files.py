@@ -33,9 +33,17 @@ def chosen(root):
 
 
 def test_secrets_environments_and_outside_links_stay_unless_the_user_says_otherwise(root):
-    write(root, ".env", ".hydra/a", "env/pyvenv.cfg", "env/a.py", "runs/a", "src/runs/a.py", "../big/a", "../big/.netrc")
+    write(
+        root, ".env", ".hydra/a", "env/pyvenv.cfg", "env/a.py", "runs/a", "src/runs/a.py", "../big/a", "../big/.netrc"
+    )
     write(root, "deploy", "../big/key", text=KEY)
-    for name, target in {"data": "../big", "settings": ".env", "loop": ".", "main.py": "train.py", "broken": "nothing"}.items():
+    for name, target in {
+        "data": "../big",
+        "settings": ".env",
+        "loop": ".",
+        "main.py": "train.py",
+        "broken": "nothing",
+    }.items():
         (root / name).symlink_to(target)
     files = chosen(root)
     assert set(files.sizes) == {"train.py", "main.py", "src/runs/a.py"}

@@ -19,7 +19,10 @@ from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 
 
 class Shuffled(IterableDataset):
-    """Shuffles its files in place, counts its epochs, and drops samples at random. So each epoch has another length."""
+    """Shuffles its files in place, counts its epochs, and drops samples at random.
+
+    So each epoch has another length.
+    """
 
     def __init__(self):
         self.files, self.loops, self.epoch = [range(first, first + 10) for first in range(0, 60, 10)], 0, 0
@@ -77,7 +80,9 @@ def test_workers_train_the_batches_of_the_script_alone(kind, options, accumulati
             for number, batch in enumerate(loader):
                 (model(batch[:, None].float().sin()) - 1).square().mean().backward()
                 if not session or session.window.iterations[number % accumulation].weight:
-                    seen[epoch, session.window.index * accumulation + number % accumulation if session else number] = batch.tolist()
+                    seen[epoch, session.window.index * accumulation + number % accumulation if session else number] = (
+                        batch.tolist()
+                    )
                 if (number + 1) % accumulation == 0:
                     optimizer.step()
                     optimizer.zero_grad()
@@ -156,7 +161,11 @@ def test_ready_made_batches_may_reuse_a_buffer_and_ask_for_the_rank(monkeypatch)
     monkeypatch.setattr(environment, "settings", Settings(rank=2))
     own = Stream(DataLoader(Batches(), batch_size=None), accumulation=3)
     own.begin(0)
-    assert [[own.read(indices).tolist() for indices in own.window(index)] for index in range(3)] == [[[0, 0], [1, 1], [2, 2]], [[3, 3]], []]
+    assert [[own.read(indices).tolist() for indices in own.window(index)] for index in range(3)] == [
+        [[0, 0], [1, 1], [2, 2]],
+        [[3, 3]],
+        [],
+    ]
     assert own.batch_size == 0 and rank() == 2
     with pytest.raises(InvalidArgument, match="no batch"):
         Stream(DataLoader(Batches(), 5, drop_last=True)).begin(0)
@@ -178,7 +187,9 @@ def test_a_peer_changes_only_numbers_of_a_stream():
     dataset.path = "data"
     own = Stream(DataLoader(dataset, 4))
     own.begin(0)
-    own.load_state_dict(own.state_dict(0) | {"changed": ["path", "loops"], "attributes": {"path": 0, "set_epoch": [], "loops": 3}}, 0)
+    own.load_state_dict(
+        own.state_dict(0) | {"changed": ["path", "loops"], "attributes": {"path": 0, "set_epoch": [], "loops": 3}}, 0
+    )
     assert (dataset.path, dataset.loops) == ("data", 3) and callable(dataset.set_epoch)
 
 

@@ -13,11 +13,27 @@ from paceline._step.watchers import sums
 from torch.utils.data import DataLoader, TensorDataset
 
 
-def script(session, accumulation=1, told=1, loop=LoaderLoop, samples=45, scales=False, is_weighted=False, follows=None, epochs=3):
+def script(
+    session,
+    accumulation=1,
+    told=1,
+    loop=LoaderLoop,
+    samples=45,
+    scales=False,
+    is_weighted=False,
+    follows=None,
+    epochs=3,
+):
     """Returns the loss of each epoch: its own sum without a session, and otherwise the run's."""
     torch.manual_seed(0)
-    model, loader = torch.nn.Linear(3, 2), DataLoader(TensorDataset(torch.randn(samples, 3), torch.randint(2, [samples])), 8)
-    optimizer, scaler = torch.optim.SGD(model.parameters(), 0.3), torch.amp.GradScaler("cpu", growth_interval=2, enabled=scales)
+    model, loader = (
+        torch.nn.Linear(3, 2),
+        DataLoader(TensorDataset(torch.randn(samples, 3), torch.randint(2, [samples])), 8),
+    )
+    optimizer, scaler = (
+        torch.optim.SGD(model.parameters(), 0.3),
+        torch.amp.GradScaler("cpu", growth_interval=2, enabled=scales),
+    )
     plateau, losses = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer), []
     if session:
         session.add(model, optimizer, scaler, plateau)
@@ -42,11 +58,15 @@ def script(session, accumulation=1, told=1, loop=LoaderLoop, samples=45, scales=
 
 
 def printed(caplog, scope="all workers"):
-    return {int(epoch): float(loss) for epoch, loss in re.findall(rf"loss of epoch (\d+): (\S+) \({scope}", caplog.text)}
+    return {
+        int(epoch): float(loss) for epoch, loss in re.findall(rf"loss of epoch (\d+): (\S+) \({scope}", caplog.text)
+    }
 
 
 def rough_run():
-    """It has an audit, an abort, a step that the main worker only replays, and a worker that joins inside the second epoch."""
+    """It has an audit, an abort, a step that the main worker only replays, and a worker that joins inside the second
+    epoch.
+    """
     return FakeRun(lambda step: [3, 5] if step < 8 else [1, 4, 3], aborts={4: 0}, replays={3: 0}, audit=True)
 
 
@@ -60,7 +80,9 @@ def test_all_workers_know_the_loss_of_one_machine(caplog, options):
 
 
 @pytest.mark.repetitive
-@pytest.mark.parametrize("told, loop, samples, shares", [(1, LoaderLoop, 48, 5), (2, LoaderLoop, 40, 5), (2, MicroBatchLoop, 40, 13)])
+@pytest.mark.parametrize(
+    "told, loop, samples, shares", [(1, LoaderLoop, 48, 5), (2, LoaderLoop, 40, 5), (2, MicroBatchLoop, 40, 13)]
+)
 def test_accumulation_gives_the_mean_of_the_batches(told, loop, samples, shares):
     losses, _ = FakeRun(lambda _: [3, shares]).train(lambda session: script(session, 2, told, loop, samples), 2)
     assert losses == pytest.approx(script(None, 2, samples=samples), rel=1e-5)
@@ -98,7 +120,12 @@ def test_many_short_epochs_get_few_lines_and_an_estimate_says_so(caplog, monkeyp
 @pytest.mark.repetitive
 @pytest.mark.parametrize(
     "follows, is_compared, kind",
-    [("own", True, "scheduler_value"), ("own", False, "uncompared_scheduler"), ("run", False, None), ("weights", True, None)],
+    [
+        ("own", True, "scheduler_value"),
+        ("own", False, "uncompared_scheduler"),
+        ("run", False, None),
+        ("weights", True, None),
+    ],
 )
 def test_the_run_names_a_scheduler_that_gets_different_values(follows, is_compared, kind):
     run = rough_run() if is_compared else FakeRun(lambda step: [8] if step < 13 else [3, 5])

@@ -20,7 +20,10 @@ def shares(step):
 
 
 def script(session, heard, accumulation=1, is_told=True, epochs=2):
-    """Logs the mean of the samples before and after the step, and of each epoch. An epoch has 6 batches, and its last one is short."""
+    """Logs the mean of the samples before and after the step, and of each epoch.
+
+    An epoch has 6 batches, and its last one is short.
+    """
     torch.manual_seed(0)
     model = torch.nn.Linear(1, 1)
     optimizer, loader = torch.optim.SGD(model.parameters(), 0.1), DataLoader(torch.arange(45.0) ** 2, 8)
@@ -49,7 +52,9 @@ def expected(accumulation=1):
 @pytest.mark.parametrize("accumulation, is_told", [(1, True), (2, True), (2, False)])
 def test_the_parts_of_a_step_give_its_mean(accumulation, is_told):
     heard = Heard()
-    FakeRun(shares if accumulation == 1 else lambda _: [1, 4, 3]).train(lambda session: script(session, heard, accumulation, is_told), 3)
+    FakeRun(shares if accumulation == 1 else lambda _: [1, 4, 3]).train(
+        lambda session: script(session, heard, accumulation, is_told), 3
+    )
     assert heard.means("before") == expected(accumulation) and heard.means("after") == expected(accumulation)
     assert heard.lengths - {(0, 0)} == {(12 // accumulation, 6 // accumulation)}
 
@@ -116,14 +121,25 @@ def test_values_on_a_gpu_are_read_together(monkeypatch):
     read_after, heard, session, check = set(), Heard(), sparse_session(range(12)), telemetry.checked
     monkeypatch.setattr(telemetry, "_INTERVAL", math.inf)
     monkeypatch.setattr(
-        telemetry, "checked", lambda values: check({name: torch.as_tensor(values[name]).as_subclass(OnGpu) for name in values})
+        telemetry,
+        "checked",
+        lambda values: check({name: torch.as_tensor(values[name]).as_subclass(OnGpu) for name in values}),
     )
     script(session, heard)
     assert heard.means("after") == expected() and read_after == {1, 6, 12}
 
 
 def test_log_takes_single_numbers_and_names_anything_else():
-    paceline.log({"a": 1, "b": True, "c": np.float32(1), "d": np.ones(1), "e": torch.ones((), requires_grad=True), "f": math.nan})
+    paceline.log(
+        {
+            "a": 1,
+            "b": True,
+            "c": np.float32(1),
+            "d": np.ones(1),
+            "e": torch.ones((), requires_grad=True),
+            "f": math.nan,
+        }
+    )
     for metrics, words in [
         (0.5, "got a float; give a dictionary"),
         ({"loss": torch.ones(3)}, r"a Tensor of shape \(3,\) for 'loss'"),
@@ -137,5 +153,10 @@ def test_log_takes_single_numbers_and_names_anything_else():
 
 
 def test_the_metrics_of_a_run_are_flat_finite_numbers():
-    status = {"step": 5, "speedup": None, "metrics": {"loss": 0.5, "norm": "nan"}, "workers": [{"state": "out"}, {"state": "computing"}]}
+    status = {
+        "step": 5,
+        "speedup": None,
+        "metrics": {"loss": 0.5, "norm": "nan"},
+        "workers": [{"state": "out"}, {"state": "computing"}],
+    }
     assert trackers.flatten(status) == {"step": 5, "workers": 1, "loss": 0.5}

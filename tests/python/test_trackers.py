@@ -16,7 +16,9 @@ def init(id=None, mode=None, resume=None, fork_from=None, settings=None):
 
 @pytest.fixture(autouse=True)
 def own_process(monkeypatch):
-    monkeypatch.setattr(os, "environ", {name: value for name, value in os.environ.items() if not name.startswith("WANDB_")})
+    monkeypatch.setattr(
+        os, "environ", {name: value for name, value in os.environ.items() if not name.startswith("WANDB_")}
+    )
     monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
 
 

@@ -60,11 +60,17 @@ def test_each_card_is_named_and_timed_and_only_ddp_may_fail(monkeypatch):
     monkeypatch.setattr(torch.cuda, "device_count", cards.__len__)
     monkeypatch.setattr(torch.cuda, "get_device_properties", cards.__getitem__)
     alone = [result(step=0.4), result(step=0.1), ChildProcessError("no kernel image"), result(1.5, step=0.2)]
-    monkeypatch.setattr(_trial, "_run", run := mock.Mock(side_effect=[*alone, ChildProcessError("no NCCL"), result(step=0.08)]))
+    monkeypatch.setattr(
+        _trial, "_run", run := mock.Mock(side_effect=[*alone, ChildProcessError("no NCCL"), result(step=0.08)])
+    )
     rows = _trial.compare(DEFAULTS, "paceline", with_ddp=True)
     commands = [call.args[0][0] for call in run.call_args_list]
     assert _trial.cards()[:2] == ["slow, 8.0 GiB", "fast, 8.0 GiB"]
-    assert [command[-1] for command in commands[:4]] == list("0123") and commands[-1][:3] == ["paceline", "run", "train.py"]
+    assert [command[-1] for command in commands[:4]] == list("0123") and commands[-1][:3] == [
+        "paceline",
+        "run",
+        "train.py",
+    ]
     assert [row.way for row in rows if not row.good] == ["card 2", "card 3"]
     times, possible, reached = _trial.gain(rows)
     assert "400.0 ms on card 0, 100.0 ms on card 1" in times
@@ -84,7 +90,9 @@ def test_the_convolutions_tolerate_tf32_but_no_lost_sample(monkeypatch, tmp_path
         return values + (values.half() - values).detach()  # TF32 has the mantissa of float16.
 
     exact = train()
-    monkeypatch.setattr(functional, "conv2d", lambda images, weight, *rest: convolve(narrow(images), narrow(weight), *rest))
+    monkeypatch.setattr(
+        functional, "conv2d", lambda images, weight, *rest: convolve(narrow(images), narrow(weight), *rest)
+    )
     rounded = train()
     monkeypatch.setattr(functional, "cross_entropy", lambda logits, labels: loss_of(logits[1:], labels[1:]))
     assert 0 < 2 * rounded.dist(exact) < CONVOLUTIONS.tolerance * exact.norm() < train().dist(exact) / 2

@@ -18,7 +18,8 @@ from torch.utils.data import DataLoader
 def run_with_scaler(monkeypatch):
     usual = FakeBackend.assignment
     monkeypatch.setattr(FakeBackend, "assignment", lambda *args: dataclasses.replace(usual(*args), has_scaler=True))
-    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])  # A worker would find the scaler of the other thread.
+    # A worker would find the scaler of the other thread.
+    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     return FakeRun(lambda _: [5, 3])
 
 
@@ -36,7 +37,9 @@ def test_all_workers_skip_the_optimizer_that_one_scaler_skips(run_with_scaler, f
             loop = LoaderLoop(session, loader, 1) if has_loader else OwnDataLoop(session, 1)
         for number, batch in enumerate(loader):
             loss = model(batch[: loop.batch_size(8)] if session and not has_loader else batch).square().mean()
-            scaler.scale(loss + model[spoiled].bias.sum() * (torch.inf if number == 1 and scaler.is_enabled() else 0)).backward()
+            scaler.scale(
+                loss + model[spoiled].bias.sum() * (torch.inf if number == 1 and scaler.is_enabled() else 0)
+            ).backward()
             for optimizer in optimizers:
                 scaler.step(optimizer)
                 optimizer.zero_grad()
@@ -74,7 +77,10 @@ def test_an_unused_scaler_counts_as_none(run_with_scaler, overflows):
 def test_a_text_that_a_joiner_keeps_reaches_the_verdict(stages):
     def script(session):
         model, loader = nn.Linear(3, 1), DataLoader(torch.ones(16, 3), 8)
-        session.add(model, optimizer := torch.optim.SGD([{"params": model.parameters(), "stage": stages[session.settings.rank]}]))
+        session.add(
+            model,
+            optimizer := torch.optim.SGD([{"params": model.parameters(), "stage": stages[session.settings.rank]}]),
+        )
         LoaderLoop(session, loader, 1)
         for batch in loader:
             optimizer.zero_grad()
@@ -121,7 +127,10 @@ def test_accelerate_holds_all_schedulers_after_an_overflow(run_with_scaler, fuse
 
     def script(session):
         model, loader = nn.Linear(3, 1), DataLoader(torch.ones(32, 3), 8)
-        inner, scaler = torch.optim.Adam(model.parameters(), fused=fused), torch.amp.GradScaler("cpu", enabled=session.settings.rank == 1)
+        inner, scaler = (
+            torch.optim.Adam(model.parameters(), fused=fused),
+            torch.amp.GradScaler("cpu", enabled=session.settings.rank == 1),
+        )
         scheduler = torch.optim.lr_scheduler.StepLR(inner, 1)
         session.add(inner)
         accelerator = accelerate.Accelerator(cpu=True)
@@ -154,7 +163,8 @@ def test_offloaded_weights_count_as_frozen_ones(options):
         torch.manual_seed(seed)
         base = nn.Sequential(nn.Linear(3, 3), nn.Linear(3, 3), nn.BatchNorm1d(3).eval()).requires_grad_(False)
         base.scale = nn.Parameter(torch.ones(1), requires_grad=offloads)
-        if "preload_module_classes" not in options:  # With it, Accelerate offloads only one of two tied weights at first.
+        # With it, Accelerate offloads only one of two tied weights at first.
+        if "preload_module_classes" not in options:
             base[1].weight = base[0].weight
         return nn.Sequential(accelerate.cpu_offload(base, "cpu", **options) if offloads else base, nn.Linear(3, 1))
 
@@ -173,4 +183,6 @@ def test_offloaded_weights_count_as_frozen_ones(options):
 
     expected = FlatModel([make(False)]).frozen_hash()
     assert FlatModel([make(True, seed=1)]).frozen_hash() != expected
-    torch.testing.assert_close(FakeRun(lambda step: [8, 8] if step else [16], background_audit=True).train(script, 2), [script(None)] * 2)
+    torch.testing.assert_close(
+        FakeRun(lambda step: [8, 8] if step else [16], background_audit=True).train(script, 2), [script(None)] * 2
+    )

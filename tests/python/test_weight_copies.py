@@ -16,7 +16,9 @@ class Lookahead:
 
     def __init__(self, parameters):
         self.optimizer, self.steps = torch.optim.Adam(parameters, lr=0.01), 0
-        self.slow = [[parameter.detach().clone() for parameter in group["params"]] for group in self.optimizer.param_groups]
+        self.slow = [
+            [parameter.detach().clone() for parameter in group["params"]] for group in self.optimizer.param_groups
+        ]
 
     def zero_grad(self):
         self.optimizer.zero_grad()

@@ -16,7 +16,9 @@ def guarded(dtype=torch.float32, report=None):
     model = torch.nn.Sequential(torch.nn.BatchNorm1d(300), torch.nn.Linear(300, 300).to(dtype))
     flat = FlatModel([model])
     flat.read(flat.view(sent := torch.empty(flat.size)))
-    guard = WeightGuard(flat, lambda offset, address, count: ctypes.memmove(address, sent[offset:].data_ptr(), 4 * count), report)
+    guard = WeightGuard(
+        flat, lambda offset, address, count: ctypes.memmove(address, sent[offset:].data_ptr(), 4 * count), report
+    )
     guard.note_pull()
     model[0].running_mean += 1  # The changes of buffers reach the servers.
     return model[1].weight, guard

@@ -27,7 +27,9 @@ def shell(command, folder):
     environment = {**os.environ, "PYTHONPATH": str(BUILD / "python"), "PYTHONDONTWRITEBYTECODE": "1"}
     if not {"LANG", "LC_ALL"} & set(environment):
         environment.pop("LC_CTYPE", None)  # Python's own; ccache would take it for another build
-    run = subprocess.run(["bash", "-c", command], cwd=folder, env=environment, text=True, capture_output=True, check=False)
+    run = subprocess.run(
+        ["bash", "-c", command], cwd=folder, env=environment, text=True, capture_output=True, check=False
+    )
     assert run.returncode == 0, f"{command}\n{run.stdout}{run.stderr}"
     return run.stdout
 

@@ -94,7 +94,11 @@ def test_a_fuzzer_that_nothing_builds_is_found(tmp_path):
 
 def test_an_impure_symbol_is_found(tmp_path):
     archive = tmp_path / "paceline/algo/sync" / "libpaceline_sync.a"
-    plant(tmp_path, "a.cc", "#include <chrono>\nlong t() { return std::chrono::steady_clock::now().time_since_epoch().count(); }\n")
+    plant(
+        tmp_path,
+        "a.cc",
+        "#include <chrono>\nlong t() { return std::chrono::steady_clock::now().time_since_epoch().count(); }\n",
+    )
     archive.parent.mkdir(parents=True)
     subprocess.run(["g++", "-c", tmp_path / "a.cc", "-o", tmp_path / "a.o"], check=True)
     subprocess.run(["ar", "rcs", archive, tmp_path / "a.o"], check=True)
@@ -108,7 +112,9 @@ def test_purity_of_nothing_is_an_error(tmp_path):
 
 
 def test_programs_can_be_started_as_the_docs_say():
-    files = [path for folder in ["bench", "examples", "tools"] for path in (ROOT / folder).rglob("*") if path.is_file()]
+    files = [
+        path for folder in ["bench", "examples", "tools"] for path in (ROOT / folder).rglob("*") if path.is_file()
+    ]
     programs = [path for path in files if path.read_bytes()[:2] == b"#!"]
     assert len(programs) > 10
     assert [path for path in programs if not os.access(path, os.X_OK)] == []

@@ -18,7 +18,9 @@ RELATIVE = PAGE.format(blob="", raw="")
 ABSOLUTE = PAGE.format(blob=f"{REPOSITORY}/blob/v1.2/", raw=f"{REPOSITORY}/raw/v1.2/")
 
 
-@pytest.mark.parametrize("urls, expected", [({}, RELATIVE), ({"Repository": REPOSITORY}, ABSOLUTE)], ids=["no address", "address"])
+@pytest.mark.parametrize(
+    "urls, expected", [({}, RELATIVE), ({"Repository": REPOSITORY}, ABSOLUTE)], ids=["no address", "address"]
+)
 def test_only_relative_links_get_the_address(tmp_path, monkeypatch, urls, expected):
     (tmp_path / "README.md").write_text(RELATIVE)
     monkeypatch.chdir(tmp_path)

@@ -1,11 +1,16 @@
-"""Doxygen's input filter. It prints a header with its plain `//` comments as documentation, so the headers need no markup."""
+"""Doxygen's input filter.
+
+It prints a header with its plain `//` comments as documentation, so the headers need no markup.
+"""
 
 import pathlib
 import re
 import sys
 
 # The first alternative skips string literals.
-COMMENT = re.compile(r'"(?:\\.|[^"\\\n])*"|(?P<block>(?:^ *//.*\n)+)(?=(?P<next>.*))|// (?!namespace)(?P<trailing>.*)', re.M)
+COMMENT = re.compile(
+    r'"(?:\\.|[^"\\\n])*"|(?P<block>(?:^ *//.*\n)+)(?=(?P<next>.*))|// (?!namespace)(?P<trailing>.*)', re.M
+)
 ITEM = re.compile(r" +(?:- |(?=\(\d+\) ))")
 LABEL = re.compile(r"^(Sources?|Deviations?|Invariants|Cost)\b")
 

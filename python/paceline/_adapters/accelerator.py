@@ -20,7 +20,10 @@ def _is_main(_: object = None) -> bool:
 
 
 def is_local_main(_: object = None) -> bool:
-    """Says whether this worker acts for its machine. That is the main worker, or on other machines the first worker."""
+    """Says whether this worker acts for its machine.
+
+    That is the main worker, or on other machines the first worker.
+    """
     if (board := saving.board()) and not board.has_main:
         return current().settings.local == 0 and not current().cursor.is_behind
     return _is_main()
@@ -34,7 +37,9 @@ def _await_main(purpose: str) -> None:
 
 
 def follow_main_worker(state: Any) -> None:
-    """Changes Accelerate's `PartialState`, so that one worker writes files, and the others of its machine wait for them."""
+    """Changes Accelerate's `PartialState`, so that one worker writes files, and the others of its machine wait for
+    them.
+    """
 
     def only_if(_: object, is_chosen: Callable[[], bool], function: Callable[..., Any]) -> Callable[..., Any]:
         return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) if is_chosen() else None)
@@ -46,21 +51,31 @@ def follow_main_worker(state: Any) -> None:
 
 
 def follow_main_worker_in_fabric(fabric: Any) -> None:
-    """Does the same for a Lightning `Fabric`. Its ranks stay 0, so seeds that a script derives from them are those of one machine."""
+    """Does the same for a Lightning `Fabric`.
+
+    Its ranks stay 0, so seeds that a script derives from them are those of one machine.
+    """
 
     def save_checkpoint(_: object, usual: Callable[..., None], path: Any, *args: Any, **kwargs: Any) -> None:
         saved_folders.note_file(path)  # Fabric gives `torch.save` only a buffer.
         usual(path, *args, **kwargs)
 
-    _patches.FABRIC.override(fabric.strategy, "save_checkpoint", functools.partialmethod(save_checkpoint, fabric.strategy.save_checkpoint))
+    _patches.FABRIC.override(
+        fabric.strategy, "save_checkpoint", functools.partialmethod(save_checkpoint, fabric.strategy.save_checkpoint)
+    )
     _patches.FABRIC.override(fabric.strategy, "is_global_zero", property(_is_main))
     _patches.FABRIC.override(fabric.strategy, "barrier", lambda *_, **__: _await_main("its files"))
     _patches.FABRIC.override(fabric, "rank_zero_first", lambda *_, **__: saving.preparing_data())
-    _patches.FABRIC.override(fabric, "print", lambda _, *args, **kwargs: print(*args, **kwargs) if _is_main() else None)
+    _patches.FABRIC.override(
+        fabric, "print", lambda _, *args, **kwargs: print(*args, **kwargs) if _is_main() else None
+    )
 
 
 def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
-    """Only the main worker saves, and the others wait for it. Accelerate would refuse a folder that the main worker has made already."""
+    """Only the main worker saves, and the others wait for it.
+
+    Accelerate would refuse a folder that the main worker has made already.
+    """
     project = accelerator.project_configuration
     if _is_main():
         output_dir = usual(accelerator, output_dir, *args, **kwargs)
@@ -74,13 +89,17 @@ def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = No
     return output_dir
 
 
-def save_model(usual: Callable[..., None], accelerator: Any, model: Any, save_directory: Any, *args: Any, **kwargs: Any) -> None:
+def save_model(
+    usual: Callable[..., None], accelerator: Any, model: Any, save_directory: Any, *args: Any, **kwargs: Any
+) -> None:
     usual(accelerator, model, save_directory, *args, **kwargs)
     saved_folders.note_folder(save_directory)
 
 
 def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
-    """Only the first machine needs the folder, unless it has objects of `register_for_checkpointing`, which no replica has."""
+    """Only the first machine needs the folder, unless it has objects of `register_for_checkpointing`, which no replica
+    has.
+    """
     folder = pathlib.Path(input_dir or pathlib.Path(accelerator.project_dir or "", "checkpoints")).expanduser()
     if not folder.exists() and not _compat.has_custom_objects(accelerator) and current().skips_checkpoint():
         return None
@@ -94,10 +113,16 @@ def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = Non
 def skip_first_batches(usual: Callable[..., Any], dataloader: Any, num_batches: int = 0) -> Any:
     """A script that resumes trains the rest of an epoch from a new loader.
 
-    A new loader begins a new training, which the servers do not allow. So under a policy the run starts inside the old loader's epoch.
+    A new loader begins a new training, which the servers do not allow. So under a policy the run starts inside the old
+    loader's epoch.
     """
     rest, session = usual(dataloader, num_batches), current()
-    if session.settings.policy and not session.has_joined and hasattr(dataloader, "watch_for_paceline") and length_of(rest):
+    if (
+        session.settings.policy
+        and not session.has_joined
+        and hasattr(dataloader, "watch_for_paceline")
+        and length_of(rest)
+    ):
         index = num_batches // dataloader.gradient_state.num_steps
         session.start_at(max(index, session.progress.step), session.progress.epoch, index)
         return dataloader
@@ -109,7 +134,10 @@ def skip_first_batches(usual: Callable[..., Any], dataloader: Any, num_batches: 
 
 
 def patch_accumulation(kind: type, has_micro_batches: bool) -> None:
-    """After `Accelerator.accumulate`, `sync_gradients` says whether the step counts. Scripts count steps and average weights by it."""
+    """After `Accelerator.accumulate`, `sync_gradients` says whether the step counts.
+
+    Scripts count steps and average weights by it.
+    """
 
     @contextlib.contextmanager
     def accumulate(usual: Callable[..., Any], accelerator: Any, *models: Any) -> Iterator[None]:
@@ -120,8 +148,8 @@ def patch_accumulation(kind: type, has_micro_batches: bool) -> None:
                 current().counters.on_framework_window()
                 accelerator.sync_gradients = step.ends_window
             yield
-        # The script should count a dry run, in place of a step that this worker misses meanwhile. It should also count the dummies after
-        # the end of its schedule, because its loop may wait for that count.
+        # The script should count a dry run, in place of a step that this worker misses meanwhile. It should also count
+        # the dummies after the end of its schedule, because its loop may wait for that count.
         if step and not step.window.is_dry_run and not current().cursor.is_past_schedule:
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 

@@ -1,7 +1,7 @@
 """Keeps a loop's own count of its batches in step with the run's windows.
 
-Without this, one repeated step or one new worker makes the workers call their optimizers after different batches. Their weights then
-drift apart. Frameworks, and loops that ask `should_step`, do not need it.
+Without this, one repeated step or one new worker makes the workers call their optimizers after different batches.
+Their weights then drift apart. Frameworks, and loops that ask `should_step`, do not need it.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ _MAX_DUMMIES = 256  # The other workers wait while this worker counts up to them
 class BatchCount:
     """Mirrors the counter `i` of a script that steps if `(i + 1) % n == 0 or i + 1 == len(loader)`.
 
-    Missed and repeated steps shift `i`, and dummy iterations correct it. For example, with n = 4 a loop that is 3 batches behind the start
-    of its window gets 3 dummies first.
+    Missed and repeated steps shift `i`, and dummy iterations correct it. For example, with n = 4 a loop that is 3
+    batches behind the start of its window gets 3 dummies first.
 
-    After a repeat, `i + 1 == len(loader)` holds too early, so that batch must be a dummy. If the script steps there, dummies fill the
-    short last window at its front, and the script steps after the last batch again. A script that compares with `>=` steps on
-    each batch from there on. Another dummy shows that.
+    After a repeat, `i + 1 == len(loader)` holds too early, so that batch must be a dummy. If the script steps there,
+    dummies fill the short last window at its front, and the script steps after the last batch again. A script that
+    compares with `>=` steps on each batch from there on. Another dummy shows that.
     """
 
     def __init__(self, accumulation: int) -> None:
@@ -45,7 +45,12 @@ class BatchCount:
     def steps_too_often(self, window: Window) -> bool:
         """Says whether the script will call its optimizer inside this window, whatever dummies come before it."""
         is_whole = window.counts and window.iterations[0].ends_batch is None
-        return is_whole and bool(self._steps_past_end) and self._period > 1 and self._count + len(window.iterations) > self._length
+        return (
+            is_whole
+            and bool(self._steps_past_end)
+            and self._period > 1
+            and self._count + len(window.iterations) > self._length
+        )
 
     def dummies_before(self, window: Window, progress: Progress, length: int) -> int:
         """Returns how many dummies must come before this window at least. Ask again after them."""
@@ -68,7 +73,9 @@ class BatchCount:
         if length % period and 0 < missed <= _MAX_DUMMIES and self._steps_at_end is None:
             return missed
         end = count + len(window.iterations)
-        if missed < 0 and ((length % period and count < length <= end) or (end > length and self._steps_past_end is None)):
+        if missed < 0 and (
+            (length % period and count < length <= end) or (end > length and self._steps_past_end is None)
+        ):
             return missed % period or period
         is_last = position >= length - length % period
         return (missed - length if is_last and self._steps_at_end else missed) % period

@@ -1,8 +1,9 @@
-"""Carries what a framework has decided from one main worker to the next: its best model, its patience and the state of its callbacks.
+"""Carries what a framework has decided from one main worker to the next: its best model, its patience and the state of
+its callbacks.
 
-The main worker makes a record after each evaluation or save, and every replica keeps the newest one. A record never goes back with
-the weights, because the files on disk do not. The evaluation that ends a training leaves the entries of the last record as they are.
-So a successor repeats that evaluation, and stops too.
+The main worker makes a record after each evaluation or save, and every replica keeps the newest one. A record never
+goes back with the weights, because the files on disk do not. The evaluation that ends a training leaves the entries of
+the last record as they are. So a successor repeats that evaluation, and stops too.
 """
 
 from __future__ import annotations
@@ -56,7 +57,8 @@ class Decisions:
     def __init__(self, session: Session) -> None:
         self._session = session
         self.deciders: dict[str, Decider] = {}
-        self.leads = session.settings.is_main_now  # Whether this is the main worker, and no predecessor has decided at this step.
+        # Whether this is the main worker, and no predecessor has decided at this step.
+        self.leads = session.settings.is_main_now
         self.has_changed = False
         self.events: Callable[[], list[str]] = list  # Source of `Record.events`.
         self._own: Record | None = None  # Last record that this process has made.
@@ -95,7 +97,11 @@ class Decisions:
         """
         cursor, record, is_main = self._session.cursor, self.record, self._session.settings.is_main_now
         self.leads = is_main
-        if record is None or record is self._own or self._applied == (key := (is_main and record.position, cursor.restores)):
+        if (
+            record is None
+            or record is self._own
+            or self._applied == (key := (is_main and record.position, cursor.restores))
+        ):
             return
         is_ahead = (cursor.progress.step - cursor.is_at_sync_step, cursor.epoch) < (record.step, record.epochs)
         if is_ahead and not cursor.is_done:
@@ -111,12 +117,20 @@ class Decisions:
                     self._session.backend.report(Effect.UNCHECKED, "decisions", text)
 
     def finish(self) -> None:
-        """The training is over, and this is the main worker. It names each best model that it lacks, and tells the other workers."""
+        """The training is over, and this is the main worker.
+
+        It names each best model that it lacks, and tells the other workers.
+        """
         is_late, self.leads = not self.leads, True
         for name, decider in self.deciders.items():
             with contextlib.suppress(LookupError, TypeError, ValueError):  # There is no such model.
-                best: Any = self.record.entries[name]["best"] if is_late and self.record else self._still_lost(name, decider)
-                text = f"the best model is {best['path']:.1000} on {best['machine']:.100}, and the main worker does not have it"
+                best: Any = (
+                    self.record.entries[name]["best"] if is_late and self.record else self._still_lost(name, decider)
+                )
+                text = (
+                    f"the best model is {best['path']:.1000} on {best['machine']:.100}, "
+                    "and the main worker does not have it"
+                )
                 self._session.backend.report(Effect.DIFFERENCE, "best_model", f"{text}. Copy it from there")
         record = self.record or Record(self._session.setup.phase.training, 0, 0, {})
         self._own = dataclasses.replace(record, events=self.events(), ending=self._entries())
@@ -138,9 +152,18 @@ class Decisions:
     def _entry(self, name: str, decider: Decider) -> dict[str, Any]:
         best, (metric, path) = self._still_lost(name, decider), decider.best()
         if path and not best:
-            best = {"metric": metric, "machine": environment.machine_name(), "path": os.path.abspath(path), "checksum": _checksum(path)}
+            best = {
+                "metric": metric,
+                "machine": environment.machine_name(),
+                "path": os.path.abspath(path),
+                "checksum": _checksum(path),
+            }
         packed = _pack(decider.state_dict())
-        entry = {"state": packed and state.load(state.unpack(io.BytesIO(packed))), "folder": decider.folder, "best": best}
+        entry = {
+            "state": packed and state.load(state.unpack(io.BytesIO(packed))),
+            "folder": decider.folder,
+            "best": best,
+        }
         if packed and not self._session.settings.takes_paths:
             with contextlib.suppress(OSError):  # The next main worker then reports that it lacks this state.
                 entry["signature"] = self._signature(name, entry)
@@ -164,9 +187,12 @@ class Decisions:
             raise ValueError("under --trust owner, this machine takes no checkpoint's name from another one")
         own, values = decider.state_dict(), state.fill_in(entry["state"], None, "the state", takes_texts=True)
         changed = [key for key, value in values.items() if _pack(value) != _pack(own.get(key))]
-        values |= {key: _relocate(values[key], entry["folder"], decider.folder, key in decider.path_keys) for key in changed}
+        values |= {
+            key: _relocate(values[key], entry["folder"], decider.folder, key in decider.path_keys) for key in changed
+        }
         if self._lost.pop(name, None) or changed:
-            decider.load_state_dict(state.fill_in(values, own, "the state", takes_texts=True))  # `_relocate` has checked them.
+            # `_relocate` has checked them.
+            decider.load_state_dict(state.fill_in(values, own, "the state", takes_texts=True))
         # An earlier run may have left a file of the same name.
         if (best := entry["best"]) and not (keeps_best and _checksum(decider.best()[1] or "") == best["checksum"]):
             self._lost[name] = dict(best)
@@ -182,7 +208,10 @@ def inside(folder: str, name: str) -> str:
 
 
 def _relocate(value: Any, source: str, folder: str, is_path: bool) -> Any:
-    """Moves the paths in a peer's value from its folder `source` to `folder`. Raises ValueError if a text may name another file."""
+    """Moves the paths in a peer's value from its folder `source` to `folder`.
+
+    Raises ValueError if a text may name another file.
+    """
     if isinstance(value, dict):
         return type(value)(dict(_relocate(list(value.items()), source, folder, is_path)))
     if isinstance(value, (list, tuple)):
@@ -212,7 +241,10 @@ def _pack(tree: object) -> bytes | None:
 
 def _checksum(path: str) -> int | None:
     """Identifies a checkpoint of Lightning, or a folder of `Trainer`. Returns None if it is not on this machine."""
-    with contextlib.suppress(OSError), open(os.path.join(path, "trainer_state.json") if os.path.isdir(path) else path, "rb") as file:
+    with (
+        contextlib.suppress(OSError),
+        open(os.path.join(path, "trainer_state.json") if os.path.isdir(path) else path, "rb") as file,
+    ):
         file.seek(max(0, file.seek(0, io.SEEK_END) - _TAIL_BYTES))
         return zlib.crc32(file.read())
     return None

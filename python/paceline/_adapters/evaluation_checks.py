@@ -23,10 +23,15 @@ _TOLERANCE = 1e-5  # Replicas differ by rounding: in their buffers, and on unlik
 
 
 def evaluates_as_usual(trainer: Trainer) -> bool:
-    """Returns False if unknown code sees the batches. Such code may collect values, and would miss those of other workers."""
+    """Returns False if unknown code sees the batches.
+
+    Such code may collect values, and would miss those of other workers.
+    """
     kinds = type(trainer).__mro__
     base = next(kind for kind in kinds if _comes_from(kind, _KNOWN_TRAINERS))
-    overridden = (name for kind in kinds if not _comes_from(kind, _KNOWN_TRAINERS) for name in vars(kind) if hasattr(base, name))
+    overridden = (
+        name for kind in kinds if not _comes_from(kind, _KNOWN_TRAINERS) for name in vars(kind) if hasattr(base, name)
+    )
     listeners = (callback.on_prediction_step for callback in trainer.callback_handler.callbacks)
     return (
         all(name.startswith(_OTHER_METHODS) for name in overridden)
@@ -50,8 +55,13 @@ class ModelState:
         self._generators = Generators(*self._layers)
 
     def fingerprint(self) -> tuple[int, torch.Tensor]:
-        """Returns a checksum of the settings, and a row of `_summary` for each tensor. The run has compared frozen weights already."""
-        weights = [weight for layer in self._layers for weight in layer.parameters(recurse=False) if has_values(weight)]
+        """Returns a checksum of the settings, and a row of `_summary` for each tensor.
+
+        The run has compared frozen weights already.
+        """
+        weights = [
+            weight for layer in self._layers for weight in layer.parameters(recurse=False) if has_values(weight)
+        ]
         tensors = [weight if weight.requires_grad else sample_of(weight) for weight in weights]
         values = [value for name, value in self._attributes() if name != "num_batches_tracked"]
         tensors += [value for value in values if torch.is_tensor(value) and has_values(value)]
@@ -61,7 +71,11 @@ class ModelState:
 
     def traces(self) -> list[object]:
         """Returns values that change if a forward pass draws random numbers, or leaves something in the model."""
-        return [*global_states([self._args.device]), *self._generators.digest(), *(_outline(value) for _, value in self._attributes())]
+        return [
+            *global_states([self._args.device]),
+            *self._generators.digest(),
+            *(_outline(value) for _, value in self._attributes()),
+        ]
 
     def _attributes(self) -> Iterator[tuple[str, Any]]:
         for layer in self._layers:
@@ -74,7 +88,9 @@ def _outline(value: object, depth: int = 2) -> object:
         return [_outline(child, depth - 1) for child in value.values()]
     if torch.is_tensor(value):
         return id(value), _compat.count_writes([value])
-    return len(value) if isinstance(value, (list, set, dict)) else value if isinstance(value, (int, float)) else id(value)
+    return (
+        len(value) if isinstance(value, (list, set, dict)) else value if isinstance(value, (int, float)) else id(value)
+    )
 
 
 def _summary(tensor: torch.Tensor) -> torch.Tensor:
@@ -93,7 +109,10 @@ def is_same_model(own: tuple[int, torch.Tensor], other: Any) -> bool:
 
 
 def batch_checksum(batch: object) -> int:
-    """Large tensors stay on their device. Raises TypeError if the batch has other things than tensors, numbers and text."""
+    """Large tensors stay on their device.
+
+    Raises TypeError if the batch has other things than tensors, numbers and text.
+    """
     if isinstance(batch, Mapping):
         batch = sorted(batch.items())
     if isinstance(batch, (list, tuple)):
@@ -124,7 +143,9 @@ def without_inputs(outputs: Any, inputs: list[torch.Tensor]) -> Any:
         if isinstance(value, (list, tuple)):
             return (list if isinstance(value, list) else tuple)(replaced(part, is_label) for part in value)
         for index, tensor in enumerate(inputs if torch.is_tensor(value) else []):
-            if (tensor.dtype, tensor.shape) == (value.dtype, value.shape) and torch.equal(tensor.to(value.device), value):
+            if (tensor.dtype, tensor.shape) == (value.dtype, value.shape) and torch.equal(
+                tensor.to(value.device), value
+            ):
                 return index
         if is_label and value is not None:
             raise ValueError("the labels are no part of the batch")
@@ -135,7 +156,10 @@ def without_inputs(outputs: Any, inputs: list[torch.Tensor]) -> Any:
 
 
 def fitted(received: Any, own: Any, batch: Mapping[str, Any]) -> Any:
-    """Moves a peer's outputs for a batch to the devices of `own`, the outputs for another batch. Raises ValueError if they do not fit."""
+    """Moves a peer's outputs for a batch to the devices of `own`, the outputs for another batch.
+
+    Raises ValueError if they do not fit.
+    """
     if type(received) is int:
         received = tensors_in(batch)[received]
     if received is None and own is None:

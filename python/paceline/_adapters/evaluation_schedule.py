@@ -35,11 +35,13 @@ class _Helper:
 
 
 class Schedule:
-    """The main worker goes through the batches in their order, and computes the first one itself. Helpers work from the far end.
+    """The main worker goes through the batches in their order, and computes the first one itself.
+
+    Helpers work from the far end.
 
     Invariants: (1) a helper gets a batch only if it would finish it before the main worker; (2) the main worker waits for a batch
-    no longer than it would need for it; (3) two workers have the same batch only if the first one is overdue or too slow.
-    `slowness` has each helper's time over that of the main worker. It serves until the helper's first result.
+    no longer than it would need for it; (3) two workers have the same batch only if the first one is overdue or too
+    slow. `slowness` has each helper's time over that of the main worker. It serves until the helper's first result.
     """
 
     def __init__(self, costs: Sequence[float], slowness: Mapping[int, float]) -> None:
@@ -103,14 +105,19 @@ class Schedule:
         return min(now + self.own_seconds(batch), helper.began + _PATIENCE * seconds)
 
     def _keep_first_tasks(self, batch: int, now: float) -> dict[int, float]:
-        """Takes back the tasks that have not begun, or that come too late. Returns when each helper is free, unless it is overdue."""
+        """Takes back the tasks that have not begun, or that come too late.
+
+        Returns when each helper is free, unless it is overdue.
+        """
         free = {}
         for rank, helper in self._helpers.items():
             del helper.tasks[1:]
             seconds = sum(self._seconds(helper, task) for task in helper.tasks)
             if helper.tasks and now >= helper.began + _PATIENCE * seconds:
                 continue  # It keeps its task. The result shows that it is back.
-            if helper.tasks and helper.began + seconds < now + sum(map(self.own_seconds, range(batch, helper.tasks[0] + 1))):
+            if helper.tasks and helper.began + seconds < now + sum(
+                map(self.own_seconds, range(batch, helper.tasks[0] + 1))
+            ):
                 free[rank] = max(now, helper.began + seconds)
             else:
                 helper.tasks, helper.began, free[rank] = [], now, now

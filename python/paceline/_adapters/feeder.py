@@ -26,7 +26,8 @@ from paceline.errors import InvalidArgument
 
 LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"
 
-# Steps in one message about costs. The worker sends again after a quarter of them, because a new coordinator lacks the costs.
+# Steps in one message about costs. The worker sends again after a quarter of them, because a new coordinator lacks the
+# costs.
 _COST_STEPS = 64
 _MAX_COSTS = 1 << 16
 
@@ -50,7 +51,9 @@ class Work:
     shares: list[float]
 
     def factor(self, number: int) -> float:
-        """Returns the factor for a micro-batch's loss that makes this worker's gradient as large as that of the whole window."""
+        """Returns the factor for a micro-batch's loss that makes this worker's gradient as large as that of the whole
+        window.
+        """
         total = sum(self.shares)
         return self.accumulation * self.shares[number] / total if total else 0.0
 
@@ -64,10 +67,17 @@ class Feeder:
     """
 
     def __init__(
-        self, session: Session, loader: DataLoader[Any] | None, accumulation: int, limit: int | None = None, is_manual: bool = False
+        self,
+        session: Session,
+        loader: DataLoader[Any] | None,
+        accumulation: int,
+        limit: int | None = None,
+        is_manual: bool = False,
     ) -> None:
         if session.setup.has_own_loop:
-            raise InvalidArgument("paceline.prepare() has got the objects of a Trainer", "leave that call out, or add --no-attach")
+            raise InvalidArgument(
+                "paceline.prepare() has got the objects of a Trainer", "leave that call out, or add --no-attach"
+            )
         advice.caller = "Trainer"
         hub.note_saves()
         self.session = session
@@ -79,8 +89,10 @@ class Feeder:
         self._steps_after: Callable[[int], Iterable[int]] = lambda _: ()
         self._synced = -1  # Last step inside an epoch at which the run has waited for the main worker.
         self._is_ahead = False  # Whether the session has begun an epoch that the framework has not.
-        self.before_window: Callable[[], None] = lambda: None  # Called after each wait for a window, before a record applies.
-        self.pass_epochs: Callable[[int], int] = lambda epoch: epoch  # Gets the loop's next epoch, and may name an earlier one.
+        # Called after each wait for a window, before a record applies.
+        self.before_window: Callable[[], None] = lambda: None
+        # Gets the loop's next epoch, and may name an earlier one.
+        self.pass_epochs: Callable[[int], int] = lambda epoch: epoch
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
         self._costs_sent = range(0)  # Steps that need no further message about costs.
         session.configure(phase=session.setup.phase._replace(lingers=True))
@@ -90,7 +102,8 @@ class Feeder:
             offset_seeds(session.setup.seed_offset)
         else:
             logger.warning(
-                "paceline: the workers cannot share this data, so the run cannot divide a batch. Under --sync, give each worker "
+                "paceline: the workers cannot share this data, so the run cannot divide a batch. "
+                "Under --sync, give each worker "
                 "other data, for example by adding paceline.rank() to the seed of the samplers"
             )
 
@@ -105,7 +118,10 @@ class Feeder:
         return self.session.settings.is_main_now and self.decisions.leads and not self.session.cursor.is_behind
 
     def sync_at(self, steps_after: Callable[[int], Iterable[int]]) -> None:
-        """The run waits for the main worker wherever the framework validates or saves. `steps_after` gives the next such steps."""
+        """The run waits for the main worker wherever the framework validates or saves.
+
+        `steps_after` gives the next such steps.
+        """
 
         def sync_step() -> int | None:
             progress = self.session.progress
@@ -117,7 +133,8 @@ class Feeder:
     def end_work(self, window: Window) -> bool:
         """Ends the window, and says whether the framework may validate and save now.
 
-        After the last step of an epoch or of the training it must wait for the epoch's end, when the model has the steps of all workers.
+        After the last step of an epoch or of the training it must wait for the epoch's end, when the model has the
+        steps of all workers.
         """
         session, progress = self.session, self.session.progress
         session.end_window()
@@ -158,9 +175,12 @@ class Feeder:
         self.decisions.follow()
 
     def await_main(self, has_decisions: Callable[[], bool], ends_epoch: bool, ends_training: bool) -> None:
-        """Waits for the main worker's decisions, such as an early stop. It waits only at sync points, where the run pauses anyway.
+        """Waits for the main worker's decisions, such as an early stop.
 
-        The worker asks for its next window meanwhile. So it serves the run as usual, and the wait ends if the run goes on without a record.
+        It waits only at sync points, where the run pauses anyway.
+
+        The worker asks for its next window meanwhile. So it serves the run as usual, and the wait ends if the run goes
+        on without a record.
         """
         session, progress = self.session, self.session.progress
         is_sync_point = ends_training or (self.is_shared and (ends_epoch or self._synced == progress.step))
@@ -178,7 +198,8 @@ class Feeder:
     def end_training(self) -> None:
         """Ends a training. All workers but the main one wait here.
 
-        They return if the main script trains again, and can then read the files that it has saved. Otherwise they raise SystemExit.
+        They return if the main script trains again, and can then read the files that it has saved. Otherwise they
+        raise SystemExit.
         """
         session = self.session
         if not session.settings.is_main_now:
@@ -192,22 +213,29 @@ class Feeder:
             self.decisions.follow_ending()
         if session.settings.is_main_now and session.has_joined:
             self.decisions.finish()
-            if not session.backend.replicates:  # Under a policy the last evaluation follows the loop, and the run's time must cover it.
+            # Under a policy the last evaluation follows the loop, and the run's time must cover it.
+            if not session.backend.replicates:
                 session.backend.flush()
 
     def steps_of_others(self) -> Iterator[int]:
         """Moves the main worker through the steps before its next batch, and yields the count of steps after each one.
 
-        Under a policy, other workers make these steps. The framework must still log, validate and save after them, and has the same
-        model for all of them. The last step of an epoch or of the training is not among them, because the end of the epoch follows it.
+        Under a policy, other workers make these steps. The framework must still log, validate and save after them, and
+        has the same model for all of them. The last step of an epoch or of the training is not among them, because the
+        end of the epoch follows it.
         """
         session, progress, setup = self.session, self.session.progress, self.session.setup
         if not (self.is_shared and self.is_main):
             return
-        end = min(session.replica.next_own_step + 1, progress.epoch_start + setup.epoch_steps, setup.last_step or ENDLESS)
+        end = min(
+            session.replica.next_own_step + 1, progress.epoch_start + setup.epoch_steps, setup.last_step or ENDLESS
+        )
         steps = range(progress.step + 1, end)
         if sum(step in self._steps_after(step - 1) for step in steps) > 1:
-            text = "the main worker has validated or saved the same model for several steps, because other workers have made them"
+            text = (
+                "the main worker has validated or saved the same model for several steps, "
+                "because other workers have made them"
+            )
             session.backend.report(Effect.DIFFERENCE, "late_validation", text)
         for step in steps:
             if setup.stream and not setup.stream.window(step - progress.epoch_start):
@@ -218,8 +246,9 @@ class Feeder:
     def next_work(self, own_data: Iterator[Any], redo_validation: Callable[[bool], bool]) -> Work | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
-        It reads `own_data` only if no loader is shared. If the last main worker was lost during a validation, it calls `redo_validation`.
-        That function gets True if the last step has ended an epoch, and returns False if the training stops.
+        It reads `own_data` only if no loader is shared. If the last main worker was lost during a validation, it calls
+        `redo_validation`. That function gets True if the last step has ended an epoch, and returns False if the
+        training stops.
         """
         session, decisions = self.session, self.decisions
         if decisions.has_changed and self.is_main and not self._is_after_last_step():
@@ -229,7 +258,12 @@ class Feeder:
         self.before_window()
         decisions.follow()
         lacks_own_record = decisions.record is None or decisions.is_foreign
-        if self.is_main and lacks_own_record and not (window and window.is_dry_run) and not self._take_over(redo_validation):
+        if (
+            self.is_main
+            and lacks_own_record
+            and not (window and window.is_dry_run)
+            and not self._take_over(redo_validation)
+        ):
             return None
         if window is None:
             return None
@@ -239,7 +273,8 @@ class Feeder:
             batches, shares = list(map(session.read, window.iterations)), [one.weight for one in window.iterations]
             return Work(window, window.iterations, batches, window.accumulation(session.setup), shares)
         iterations = [
-            Iteration(None, window.weight, number == len(batches), window.iterations[-1].updates) for number in range(1, len(batches) + 1)
+            Iteration(None, window.weight, number == len(batches), window.iterations[-1].updates)
+            for number in range(1, len(batches) + 1)
         ]
         return Work(window, iterations, batches, len(batches), [1.0] * len(batches))
 
@@ -275,7 +310,10 @@ class Feeder:
         if open_epochs := max(0, cursor.epoch - record.epochs):
             due = progress.epoch_start
         if decisions.deciders and (due < progress.step or open_epochs > 1):
-            text = f"no main worker has validated at step {due}, so the best model or an early stop may be another one than alone"
+            text = (
+                f"no main worker has validated at step {due}, "
+                "so the best model or an early stop may be another one than alone"
+            )
             self.session.backend.report(Effect.UNCHECKED, "decisions", text)
         if due == progress.step and not cursor.is_at_sync_step and not self._is_after_last_step():
             if not redo_validation(open_epochs > 0):
@@ -291,8 +329,8 @@ def next_multiple(count: int, period: int) -> int:
 def start_lazily(loader: DataLoader[Any], skips_first: bool = False) -> None:
     """Makes `iter(loader)` do nothing until the first batch is read.
 
-    A framework calls `iter` on a loader that the session reads instead. That must start no processes, and draw no random numbers.
-    With `skips_first` the first loop is empty, because Lightning reads a batch of a stream ahead.
+    A framework calls `iter` on a loader that the session reads instead. That must start no processes, and draw no
+    random numbers. With `skips_first` the first loop is empty, because Lightning reads a batch of a stream ahead.
     """
     start, loops = type(loader).__iter__, itertools.count(not skips_first)
 

@@ -1,4 +1,6 @@
-"""Lets only the main worker save and publish through the methods of Hugging Face's libraries, and notes where it saves."""
+"""Lets only the main worker save and publish through the methods of Hugging Face's libraries, and notes where it
+saves.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,8 @@ from paceline import _patches
 from paceline._base import environment, saved_folders
 
 _BASES = [
-    ("transformers.utils.hub", "PushToHubMixin"),  # Models, PEFT's adapters, configurations, tokenizers and processors.
+    # Models, PEFT's adapters, configurations, tokenizers and processors.
+    ("transformers.utils.hub", "PushToHubMixin"),
     ("diffusers.utils.hub_utils", "PushToHubMixin"),
     ("huggingface_hub.hub_mixin", "ModelHubMixin"),
     *(("sentence_transformers", name) for name in ("SentenceTransformer", "CrossEncoder", "SparseEncoder")),

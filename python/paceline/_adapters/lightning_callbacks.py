@@ -36,17 +36,20 @@ def refuse_unsupported(trainer: Any, is_lockstep: bool) -> None:
     for callback in trainer.callbacks:
         if _is(callback, "GradientAccumulationScheduler") and callback.going_to_accumulate_grad_batches():
             raise InvalidArgument(
-                "GradientAccumulationScheduler changes the size of a step, and the run needs one size for a whole fit()",
+                "GradientAccumulationScheduler changes the size of a step, "
+                "and the run needs one size for a whole fit()",
                 "leave that callback out, and give the Trainer accumulate_grad_batches",
             )
         if _is(callback, "ModelPruning"):
             raise InvalidArgument(
-                "ModelPruning adds masks to the model while it trains, and a worker that is late or resumes would lack them",
+                "ModelPruning adds masks to the model while it trains, "
+                "and a worker that is late or resumes would lack them",
                 "leave that callback out, and call torch.nn.utils.prune before or after fit()",
             )
         if _is(callback, "StochasticWeightAveraging") and has_batch_norm and trainer.max_epochs != -1:
             raise InvalidArgument(
-                "StochasticWeightAveraging adds an epoch without steps for the model's batch norm, and the workers cannot share it",
+                "StochasticWeightAveraging adds an epoch without steps for the model's batch norm, "
+                "and the workers cannot share it",
                 "use WeightAveraging, which averages these statistics too, and needs Lightning 2.6",
             )
         if _is(callback, "BaseFinetuning") and not is_lockstep:
@@ -61,14 +64,21 @@ def refuse_spike_detection(callbacks: Iterable[object]) -> None:
     """Fabric has this callback too."""
     if any(_is(callback, "SpikeDetection") for callback in callbacks):
         raise InvalidArgument(
-            "SpikeDetection would see only the loss of one worker's share, and would stop the training for spikes that it does not have",
+            "SpikeDetection would see only the loss of one worker's share, "
+            "and would stop the training for spikes that it does not have",
             "leave that callback out",
         )
 
 
 def _is(callback: object, name: str) -> bool:
-    """Says whether the callback has this class of Lightning. Lightning has several packages, and older versions lack some classes."""
-    return any(kind.__name__ == name and kind.__module__.startswith(("lightning", "pytorch_lightning")) for kind in type(callback).__mro__)
+    """Says whether the callback has this class of Lightning.
+
+    Lightning has several packages, and older versions lack some classes.
+    """
+    return any(
+        kind.__name__ == name and kind.__module__.startswith(("lightning", "pytorch_lightning"))
+        for kind in type(callback).__mro__
+    )
 
 
 class _State(Decider):
@@ -82,7 +92,11 @@ class _State(Decider):
         self.folder = str(next(filter(None, (getattr(owner, "dirpath", None) for owner in owners)), "checkpoints"))
         # By default each process saves in NAME/VERSION/checkpoints, with a new version of its logger.
         path = pathlib.PurePath(self.folder)
-        if path.name == "checkpoints" and trainer.logger and path.parent.name.removeprefix("version_") == str(trainer.logger.version):
+        if (
+            path.name == "checkpoints"
+            and trainer.logger
+            and path.parent.name.removeprefix("version_") == str(trainer.logger.version)
+        ):
             self.folder = self.folder.rsplit("/", 2)[0]
 
     def state_dict(self) -> dict[str, Any]:
@@ -95,7 +109,10 @@ class _State(Decider):
     def compare(self, has_trained: bool) -> None:
         """With `has_trained`, only the hooks of rule 2 have run since the last call."""
         entries = self.state_dict()
-        before, self._checksums = self._checksums, {key: state.checksum(entries[key]) for key in entries.keys() - self._trained}
+        before, self._checksums = (
+            self._checksums,
+            {key: state.checksum(entries[key]) for key in entries.keys() - self._trained},
+        )
         if has_trained:
             self._trained.update(key for key, checksum in self._checksums.items() if checksum != before.get(key))
 
@@ -116,7 +133,10 @@ class _State(Decider):
 
 
 class _Checkpoints(_State):
-    """Each change of a `ModelCheckpoint` is a decision, also one after a batch. It would ignore a state with another `dirpath`."""
+    """Each change of a `ModelCheckpoint` is a decision, also one after a batch.
+
+    It would ignore a state with another `dirpath`.
+    """
 
     path_keys = ("best_model_path", "kth_best_model_path", "last_model_path", "best_k_models")
 
@@ -147,7 +167,8 @@ class Callbacks:
     ) -> None:
         self._trainer, self._session, self._start_epoch, self._muted = trainer, session, start_epoch, muted
         self._started = session.progress.epoch  # Number of epochs whose start the hooks have seen.
-        self._has_start_changed_replica = False  # Whether the hooks of the last start have changed something that a replica overwrites.
+        # Whether the hooks of the last start have changed something that a replica overwrites.
+        self._has_start_changed_replica = False
         self._states: dict[str, _State] = {}
         self._timers = [callback for callback in trainer.callbacks if _is(callback, "Timer")]
         for number, callback in enumerate(trainer.callbacks):
@@ -159,7 +180,9 @@ class Callbacks:
                 if _is(callback, "ModelCheckpoint"):
                     decisions.add(name, _Checkpoints(callback, trainer))
                 else:
-                    own = self._states[f"{name} {number}" if name in self._states else name] = _State(callback, trainer)
+                    own = self._states[f"{name} {number}" if name in self._states else name] = _State(
+                        callback, trainer
+                    )
                     decisions.add(name, own)
         self.begin_training_hooks()
 
@@ -192,13 +215,18 @@ class Callbacks:
 
     @contextlib.contextmanager
     def _skipping(self, epoch: int) -> Iterator[None]:
-        """The hooks get a model that is not that of their epoch, and no metrics. So they must not save it, and may fail."""
+        """The hooks get a model that is not that of their epoch, and no metrics.
+
+        So they must not save it, and may fail.
+        """
         with contextlib.ExitStack() as stack, self._muted():
             stack.callback(_patches.SAVE.replace(torch, "save", lambda *_, **__: None))
             try:
                 yield
             except Exception as problem:
-                text = f"on_train_epoch_start has raised {problem!r:.200} for epoch {epoch}, which a worker has skipped"
+                text = (
+                    f"on_train_epoch_start has raised {problem!r:.200} for epoch {epoch}, which a worker has skipped"
+                )
                 self._session.backend.report(Effect.UNCHECKED, "skipped_epoch", text)
 
     def _schedulers(self) -> list[Any]:
@@ -206,9 +234,19 @@ class Callbacks:
 
     def _checksum(self) -> int:
         replica = self._session.replica
-        groups = [group | {"params": len(group["params"])} for optimizer in replica.optimizers for group in optimizer.param_groups]
-        counters = [average.counters() for average in replica.registered_averages if isinstance(average, _compat.LightningAverage)]
-        return state.checksum([groups, counters, replica.model.sample(), [own.trained_entries() for own in self._states.values()]])
+        groups = [
+            group | {"params": len(group["params"])}
+            for optimizer in replica.optimizers
+            for group in optimizer.param_groups
+        ]
+        counters = [
+            average.counters()
+            for average in replica.registered_averages
+            if isinstance(average, _compat.LightningAverage)
+        ]
+        return state.checksum(
+            [groups, counters, replica.model.sample(), [own.trained_entries() for own in self._states.values()]]
+        )
 
     # ---- rule 2 ----
 
@@ -243,7 +281,8 @@ class Callbacks:
             load_weights()
             while self._started < started:
                 self._start_next(is_skipped=self._started != self._trainer.current_epoch)
-        elif self._has_start_changed_replica:  # A replica from before the last start undoes its hooks, so they must run again.
+        elif self._has_start_changed_replica:
+            # A replica from before the last start undoes its hooks, so they must run again.
             self._started = started
         for name, own in self._states.items():
             try:
@@ -253,7 +292,9 @@ class Callbacks:
                 self._session.backend.report(Effect.UNCHECKED, "callback_state", text)
         for timer in self._timers:  # It adds the loaded time to that of its own process.
             timer.load_state_dict({})
-            timer.load_state_dict({"time_elapsed": {"train": max(0.0, float(values["seconds"])) - timer.time_elapsed()}})
+            timer.load_state_dict(
+                {"time_elapsed": {"train": max(0.0, float(values["seconds"])) - timer.time_elapsed()}}
+            )
 
 
 def _has_state(callback: object) -> bool:

@@ -1,7 +1,7 @@
 """The adapters for a script that has its own loop. `prepare` creates one of them.
 
-`LoaderLoop` replaces the loader's `__iter__`, so `for batch in loader` runs `LoaderLoop._batches`. That generator asks the session for each
-window, and yields the window's batches. Read on in `_step/session.py`, at `Session.next_window`.
+`LoaderLoop` replaces the loader's `__iter__`, so `for batch in loader` runs `LoaderLoop._batches`. That generator asks
+the session for each window, and yields the window's batches. Read on in `_step/session.py`, at `Session.next_window`.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` aro
 class _UntrainedLoopWatch:
     """Notices a loop over the training loader that never trains, such as one that computes the mean of the data.
 
-    Such a loop needs all samples, but a worker gets only its share. Before the first batch it looks like a training loop, so the script
-    must mark it with `torch.no_grad()`.
+    Such a loop needs all samples, but a worker gets only its share. Before the first batch it looks like a training
+    loop, so the script must mark it with `torch.no_grad()`.
     """
 
     def __init__(self, session: Session) -> None:
@@ -51,13 +51,30 @@ class _UntrainedLoopWatch:
         self._whole_batches += step.window.counts and one.weight == 1
 
     def end(self, is_early: bool) -> None:
-        """Raises an error if nothing is trained yet. Later, or if the loop has read only a few batches, it reports a difference."""
+        """Raises an error if nothing is trained yet.
+
+        Later, or if the loop has read only a few batches, it reports a difference.
+        """
         session = self._session
-        has_seen_all = self._whole_batches == self._batches and (is_early or self._batches == session.setup.epoch_batches)
-        if self._has_trained or session.has_trained or has_seen_all or session.cursor.is_behind or not session.components.optimizers:
+        has_seen_all = self._whole_batches == self._batches and (
+            is_early or self._batches == session.setup.epoch_batches
+        )
+        if (
+            self._has_trained
+            or session.has_trained
+            or has_seen_all
+            or session.cursor.is_behind
+            or not session.components.optimizers
+        ):
             return
-        if not is_early and session.progress.updates <= session.progress.run_start and not session.setup.phase.training:
-            raise InvalidArgument(_UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead")
+        if (
+            not is_early
+            and session.progress.updates <= session.progress.run_start
+            and not session.setup.phase.training
+        ):
+            raise InvalidArgument(
+                _UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead"
+            )
         session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
 
 
@@ -82,7 +99,10 @@ class LoaderLoop:
         session.use_loader(shared, accumulation, keeps_iterations)
         if skipped := getattr(loader, "skip_batches", 0):  # Accelerate's loader resumes a stream.
             if skipped % accumulation:
-                raise InvalidArgument(f"the loader skips {skipped} batches, which ends inside a step", f"skip a multiple of {accumulation}")
+                raise InvalidArgument(
+                    f"the loader skips {skipped} batches, which ends inside a step",
+                    f"skip a multiple of {accumulation}",
+                )
             index = skipped // accumulation
             session.start_at(max(index, session.progress.step), epoch=0, index=index)
         if inner is loader and isinstance(order := session.setup.order, Order):
@@ -94,11 +114,17 @@ class LoaderLoop:
         self._stream_length = operator.length_hint(loader) if session.setup.stream else 0
         if run := session.setup.run_batching:  # Scripts compute schedules and the end of an epoch from the length.
             own, length = len(loader), run.length
-            session.cleanup.callback(_patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own))
+            session.cleanup.callback(
+                _patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
+            )
         whole = type(loader).__iter__
-        parts: Callable[[], Iterator[Any]] = self._batches if inner is loader else lambda: self._accelerated_batches(loader)
+        parts: Callable[[], Iterator[Any]] = (
+            self._batches if inner is loader else lambda: self._accelerated_batches(loader)
+        )
         # Without gradients the script evaluates on its training data, and needs all of it.
-        undo = _patches.LOADER.override(loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader))
+        undo = _patches.LOADER.override(
+            loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader)
+        )
         session.cleanup.callback(undo)
 
     def _batches(self) -> Generator[Any, None, None]:
@@ -143,7 +169,10 @@ class LoaderLoop:
             window = session.next_window()
 
     def _begin(self, epoch: int | None = None) -> Window | None:
-        """Begins an epoch, and returns its first window. If the script has only looked at that window, it comes again."""
+        """Begins an epoch, and returns its first window.
+
+        If the script has only looked at that window, it comes again.
+        """
         session = self._session
         if error := self._error:
             self._error = None
@@ -161,15 +190,29 @@ class LoaderLoop:
 
     def _is_peeking(self) -> bool:
         """The script has an epoch's first window and has not trained on it, as after `next(iter(loader))`."""
-        return self._first_window is not None and self._first_window is self._session.window and not self._session.has_trained
+        return (
+            self._first_window is not None
+            and self._first_window is self._session.window
+            and not self._session.has_trained
+        )
 
     def _align(self, window: Window) -> Window:
-        """Returns the window, or first a dummy window if the script's own count of batches is off. `BatchCount` explains why."""
+        """Returns the window, or first a dummy window if the script's own count of batches is off.
+
+        `BatchCount` explains why.
+        """
         session = self._session
-        if dummies := self._count.dummies_before(window, session.progress, self._stream_length or session.setup.epoch_batches):
+        if dummies := self._count.dummies_before(
+            window, session.progress, self._stream_length or session.setup.epoch_batches
+        ):
             return session.dummy_window(min(dummies, self._accumulation))
         if session.step and self._count.steps_too_often(window):
-            if session.setup.can_cut and session.setup.division.keeps_iterations and self._has_one_backward and self._accumulation > 1:
+            if (
+                session.setup.can_cut
+                and session.setup.division.keeps_iterations
+                and self._has_one_backward
+                and self._accumulation > 1
+            ):
                 return session.step.hold_until_last_iteration()
             text = "after a repeated step, the loop's own count has made it step too often. Use paceline.should_step()"
             session.backend.report(Effect.DIFFERENCE, "batch_count", text)
@@ -185,7 +228,9 @@ class LoaderLoop:
             self._is_advised = True
             text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
             text += "paceline.should_step():`, and "
-            text += f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
+            text += (
+                f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
+            )
             session.backend.report(Effect.NOTE, "should_step", text)
 
     def _begin_iteration(self, one: Iteration) -> Step:
@@ -205,7 +250,8 @@ class LoaderLoop:
             self._begin(epoch)
         while session.cursor.is_behind and not session.cursor.is_done:
             if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
-                # The script leaves out the epoch that this method has looked at too, and no replica brings its schedulers.
+                # The script leaves out the epoch that this method has looked at too, and no replica brings its
+                # schedulers.
                 session.leave_epoch()
                 for schedule in session.replica.schedules:
                     schedule.skip_epochs(1)
@@ -222,11 +268,14 @@ class LoaderLoop:
             self._begin(epoch)
 
     def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
-        """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the epoch."""
+        """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the
+        epoch.
+        """
         from accelerate.utils import send_to_device
 
         session = self._session
-        device = loader.device if hasattr(loader, "device") else loader.state.device  # The loader of a stream has none.
+        # The loader of a stream has none.
+        device = loader.device if hasattr(loader, "device") else loader.state.device
         loader.begin()
         if session.setup.stream:
             loader.set_epoch(loader.iteration + self._skipped)
@@ -236,7 +285,9 @@ class LoaderLoop:
                 for batch in batches:
                     assert session.step
                     window = session.step.window
-                    ends_early = window.index + 1 >= session.setup.epoch_steps or len(window.iterations) != self._accumulation
+                    ends_early = (
+                        window.index + 1 >= session.setup.epoch_steps or len(window.iterations) != self._accumulation
+                    )
                     loader.end_of_dataloader = ends_early and session.step.ends_window
                     yield batch if device is None else send_to_device(batch, device)
             loader.iteration += session.setup.stream is not None
@@ -256,7 +307,8 @@ class OwnDataLoop:
     def batch_size(self, whole: int) -> int:
         """Returns this worker's part of a batch."""
         session = self._session
-        if torch.is_inference_mode_enabled():  # The script evaluates. The run could not write into tensors that are made now.
+        # The script evaluates. The run could not write into tensors that are made now.
+        if torch.is_inference_mode_enabled():
             return whole
         if not session.has_joined:
             session.use_own_data(whole)
@@ -265,7 +317,9 @@ class OwnDataLoop:
             session.recorder.follow_step(False)
         assert session.window
         division = session.setup.division
-        size = sum(division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.window.parts)
+        size = sum(
+            division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.window.parts
+        )
         return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
@@ -284,7 +338,8 @@ class OwnDataLoop:
         session = self._session
         if session.settings.rank == 0 and not session.setup.division.batch_size:
             logger.warning(
-                "paceline: no loader is shared, so the run cannot divide a batch. To allow that, draw paceline.batch_size(n) samples. "
+                "paceline: no loader is shared, so the run cannot divide a batch. "
+                "To allow that, draw paceline.batch_size(n) samples. "
                 "The global random generators differ between the workers. Add paceline.rank() to the seed of others"
             )
         session.begin_epoch()

@@ -2,8 +2,9 @@
 
 Accelerate's state has no count of optimizer steps. So `Accelerator.save_state` writes one more file in a run.
 
-Under a policy, a loop's own count is lower than the run's. If the script has put that count into the state's name or files, its resume
-begins in too early an epoch. The file then has both counts, so that the resumed run can pass the epochs that are trained already.
+Under a policy, a loop's own count is lower than the run's. If the script has put that count into the state's name or
+files, its resume begins in too early an epoch. The file then has both counts, so that the resumed run can pass the
+epochs that are trained already.
 """
 
 from __future__ import annotations
@@ -40,7 +41,9 @@ def write(folder: pathlib.Path, session: Session) -> None:
 
 
 def _steps_named_in(folder: pathlib.Path) -> Iterator[int]:
-    """Yields the numbers in the folder's name, and the steps in the JSON files that the script's hooks have written there."""
+    """Yields the numbers in the folder's name, and the steps in the JSON files that the script's hooks have written
+    there.
+    """
     yield from map(int, re.findall(r"\d+", folder.name))
     for path in folder.glob("*.json"):
         if path.name != _FILE and path.stat().st_size <= _MAX_JSON_BYTES:
@@ -55,21 +58,31 @@ def resume(folder: pathlib.Path, accelerator: object, session: Session) -> None:
     except (OSError, ValueError, LookupError, TypeError):
         steps = steps_in(*_compat.optimizers_and_schedulers_of(accelerator))
         if not steps:
-            logger.warning("paceline: %s does not say how many steps it has, so paceline.steps() counts from 0", folder)
+            logger.warning(
+                "paceline: %s does not say how many steps it has, so paceline.steps() counts from 0", folder
+            )
         return session.count_from(steps)
     if not counts.get("names_loop_steps"):
         return session.count_from(steps)
     text = f"paceline: {folder} has {steps} steps, but the script has saved it as step {loop_steps}"
     if session.settings.policy and not session.has_joined:
-        passing = "The run assumes that the script chooses its first epoch by that step, and passes the epochs in between without training"
-        logger.warning("%s. %s. If the script stores its epoch, delete %s and start again", text, passing, folder / _FILE)
+        passing = (
+            "The run assumes that the script chooses its first epoch by that step, "
+            "and passes the epochs in between without training"
+        )
+        logger.warning(
+            "%s. %s. If the script stores its epoch, delete %s and start again", text, passing, folder / _FILE
+        )
     else:
         logger.warning("%s. A loop that goes on from that count makes %d steps too many", text, steps - loop_steps)
     session.count_from(steps, loop_steps)
 
 
 def steps_in(optimizers: Sequence[Optimizer], schedulers: Sequence[object]) -> int:
-    """Returns the steps that the last optimizer has counted, or else those of the last scheduler. SGD counts no steps."""
+    """Returns the steps that the last optimizer has counted, or else those of the last scheduler.
+
+    SGD counts no steps.
+    """
     states = optimizers[-1].state.values() if optimizers else ()
     first: dict[str, float] = next(filter(None, states), {})
     if steps := round(float(first.get("step", 0))):
@@ -78,7 +91,10 @@ def steps_in(optimizers: Sequence[Optimizer], schedulers: Sequence[object]) -> i
 
 
 def prepared_alone() -> tuple[list[Optimizer], list[object]]:
-    """Returns the optimizers and schedulers that Accelerate has prepared. Without a run, Paceline has no hook that would tell it."""
+    """Returns the optimizers and schedulers that Accelerate has prepared.
+
+    Without a run, Paceline has no hook that would tell it.
+    """
     accelerate = sys.modules.get("accelerate")
     if accelerate and accelerate.state.is_initialized() and not _accelerators:  # The search takes a tenth of a second.
         _accelerators.update(one for one in gc.get_objects() if issubclass(type(one), accelerate.Accelerator))

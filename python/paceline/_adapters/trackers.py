@@ -22,9 +22,12 @@ from paceline.errors import Unavailable
 
 
 def share_runs(settings: Settings) -> None:
-    """Only a script that starts as the main worker reports to W&B. When it starts again, it goes on with the same runs there."""
+    """Only a script that starts as the main worker reports to W&B. When it starts again, it goes on with the same runs
+    there.
+    """
     runs = _WandbRuns(settings)
-    if not settings.is_main_now and os.environ.get("WANDB_MODE") != "shared":  # The script's child processes must not report either.
+    # The script's child processes must not report either.
+    if not settings.is_main_now and os.environ.get("WANDB_MODE") != "shared":
         os.environ["WANDB_MODE"] = "disabled"
     if "wandb" in sys.modules:
         runs.attach(sys.modules["wandb"])
@@ -33,15 +36,24 @@ def share_runs(settings: Settings) -> None:
 
 
 class _WandbRuns:
-    """Numbers the calls of `wandb.init`. So each call has its own id, which is the same on all workers and after a resume."""
+    """Numbers the calls of `wandb.init`.
+
+    So each call has its own id, which is the same on all workers and after a resume.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._reports, self._process = settings.is_main_now, os.getpid()
         self._run_id, self._calls = settings.run_id, itertools.count(1)
 
-    def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
         """Attaches when the script imports W&B. An import here would cost each script a second."""
-        others = (finder for finder in sys.meta_path if name == "wandb" and finder is not self and hasattr(finder, "find_spec"))
+        others = (
+            finder
+            for finder in sys.meta_path
+            if name == "wandb" and finder is not self and hasattr(finder, "find_spec")
+        )
         spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
         if spec and spec.loader:
             _patches.IMPORTS.wrap(spec.loader, "exec_module", self._load)
@@ -63,7 +75,8 @@ class _WandbRuns:
             value = more.get(setting) if isinstance(more, dict) else getattr(more, setting, None)
             return arguments.get(argument) or value or os.environ.get(f"WANDB_{setting.upper()}")
 
-        is_shared = "shared" in (chosen("mode", "mode"), os.environ.get("WANDB_MODE"))  # Then several processes may write one run.
+        # Then several processes may write one run.
+        is_shared = "shared" in (chosen("mode", "mode"), os.environ.get("WANDB_MODE"))
         if not (self._reports or is_shared):
             arguments["mode"] = "disabled"
         branches = chosen("fork_from", "fork_from") or chosen("resume_from", "resume_from")

@@ -53,14 +53,21 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
 
     def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
         if (session := Session.current()) and session.setup.hook_owner is None:
-            raise InvalidArgument("the run has not attached to this Trainer", "call paceline.prepare(trainer), or leave out --no-attach")
+            raise InvalidArgument(
+                "the run has not attached to this Trainer", "call paceline.prepare(trainer), or leave out --no-attach"
+            )
 
 
 def attach(trainer: Trainer, session: Session, **options: Any) -> None:
-    """Overrides the trainer's methods, so that it trains what the session says. A second call only sets options of the setup."""
+    """Overrides the trainer's methods, so that it trains what the session says.
+
+    A second call only sets options of the setup.
+    """
     args = trainer.args
     if args.auto_find_batch_size:
-        raise InvalidArgument("auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead")
+        raise InvalidArgument(
+            "auto_find_batch_size could give each worker another batch size", "set per_device_train_batch_size instead"
+        )
     if getattr(args, "enable_jit_checkpoint", False):
         raise InvalidArgument(
             "enable_jit_checkpoint would save some seconds after SIGTERM, when the run has ended already",
@@ -74,7 +81,9 @@ def attach(trainer: Trainer, session: Session, **options: Any) -> None:
 
 
 class _OtherProcess:
-    """Tells the `Trainer` that it is not the main process. Then it starts no trackers, shows no progress bar and writes no files.
+    """Tells the `Trainer` that it is not the main process.
+
+    Then it starts no trackers, shows no progress bar and writes no files.
 
     It writes files once this worker has become the main one. `Role` then tells the callbacks.
     """
@@ -114,17 +123,22 @@ class _Loss:
         self._kept: dict[str, int] = {}  # Lengths of TRL's lists of metrics before the open window.
         self._factor = 1.0
         self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
-        self._sum: SupportsFloat = 0.0  # `_own` while it is copied to the CPU. After the exchange, the mean of all workers.
+        # `_own` while it is copied to the CPU. After the exchange, the mean of all workers.
+        self._sum: SupportsFloat = 0.0
         self._rate: object = None  # Learning rate of the open step.
         self._is_shared = False  # Whether the loss travels with the gradient of the open iteration.
         self._count: torch.Tensor | None = None  # Count of tokens that the open iteration's loss has got.
         self._shares = 0.0
 
-    def train(self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]) -> torch.Tensor:
-        """Runs the forward and backward pass of one micro-batch. `items` counts the tokens of all that this worker has in the step.
+    def train(
+        self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]
+    ) -> torch.Tensor:
+        """Runs the forward and backward pass of one micro-batch.
 
-        The backward pass multiplies the loss by a factor, and the loss gets a count that has the same factor. So the gradient is right
-        whether the loss divides by that count, by the accumulation steps or by nothing.
+        `items` counts the tokens of all that this worker has in the step.
+
+        The backward pass multiplies the loss by a factor, and the loss gets a count that has the same factor. So the
+        gradient is right whether the loss divides by that count, by the accumulation steps or by nothing.
         """
         trainer, session, assignment = self._trainer, self._session, work.window.assignment
         self._factor, self._own = work.factor(number), self._own if number else 0.0
@@ -139,8 +153,14 @@ class _Loss:
         trainer.current_gradient_accumulation_steps = work.accumulation
         self._count = None if items is None else traced(items.clamp(min=1) * float(self._factor or 1))
         self._shares = sum(work.shares)
-        has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(work.batches[number].get("labels"))
-        count = functools.partial(_count_tokens, trainer.model, dict(work.batches[number])) if items is None and has_usual_loss else None
+        has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(
+            work.batches[number].get("labels")
+        )
+        count = (
+            functools.partial(_count_tokens, trainer.model, dict(work.batches[number]))
+            if items is None and has_usual_loss
+            else None
+        )
         session.losses.count_labels(by_adapter=items is not None or has_usual_loss, count=count)
         return step(work.batches[number], self._count)
 
@@ -178,7 +198,9 @@ class _Loss:
                 mean.count += 1
 
     def repeat_last(self) -> None:
-        """Lets this worker's last loss stand for the step of another worker, because callbacks expect a loss in each log."""
+        """Lets this worker's last loss stand for the step of another worker, because callbacks expect a loss in each
+        log.
+        """
         if not self.means["loss"].count and abs(loss := float(self._sum)) < float("inf"):
             self.means["loss"] = _Mean(loss, 1)
 
@@ -189,7 +211,11 @@ class _Loss:
             logs[name] = mean.total / mean.count if mean.count else float("nan")
             if name == "loss" and not mean.count:  # This worker has sat out.
                 del logs[name]
-        evaluated = {name: value for name, value in logs.items() if name.startswith(("eval_", "test_")) and not name.endswith(_TIMINGS)}
+        evaluated = {
+            name: value
+            for name, value in logs.items()
+            if name.startswith(("eval_", "test_")) and not name.endswith(_TIMINGS)
+        }
         self._session.recorder.log(telemetry.usable(evaluated))
         usual(logs, *args, **kwargs)
 
@@ -209,7 +235,12 @@ class _BestModel(Decider):
         return {name: getattr(self._state, name) for name in ("best_metric", "best_global_step", *self.path_keys)}
 
     def load_state_dict(self, values: dict[str, Any]) -> None:
-        state, metric, step, path = self._state, values["best_metric"], values["best_global_step"], values["best_model_checkpoint"]
+        state, metric, step, path = (
+            self._state,
+            values["best_metric"],
+            values["best_global_step"],
+            values["best_model_checkpoint"],
+        )
         inside(self.folder, f"checkpoint-{step}")  # The Trainer makes this path.
         state.best_metric, state.best_global_step = metric and float(metric), step and int(step)
         state.best_model_checkpoint, self._hidden = path and os.fspath(path), {}
@@ -258,18 +289,30 @@ class _Training:
         self._reset()
         handler = trainer.callback_handler
         overrides: list[tuple[object, Callable[..., Any]]] = [
-            *((trainer, override) for override in (self.train, self.set_initial_training_values, self.create_optimizer)),
+            *(
+                (trainer, override)
+                for override in (self.train, self.set_initial_training_values, self.create_optimizer)
+            ),
             *((trainer, override) for override in (self.get_batch_samples, self.training_step, self._loss.log)),
-            *((handler, override) for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end, self._role.call_event)),
+            *(
+                (handler, override)
+                for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end, self._role.call_event)
+            ),
         ]
-        _patches.TRAINER.wrap(trainer, "hyperparameter_search", functools.partial(trainer_search.search, trainer, session))
+        _patches.TRAINER.wrap(
+            trainer, "hyperparameter_search", functools.partial(trainer_search.search, trainer, session)
+        )
         _compat.wrap_requests(trainer, self._on_requests)
         for owner, method in overrides:
-            _patches.TRAINER.replace(owner, method.__name__, functools.partial(method, getattr(owner, method.__name__)))
+            _patches.TRAINER.replace(
+                owner, method.__name__, functools.partial(method, getattr(owner, method.__name__))
+            )
         _compat.avoid_data_parallel(trainer)
         trainer.args.ignore_data_skip = True  # The session finds its place in a resumed epoch.
         if not session.settings.is_main_now:
-            _patches.TRAINER.replace(trainer.args, "distributed_state", _OtherProcess(trainer.args.distributed_state, session.settings))
+            _patches.TRAINER.replace(
+                trainer.args, "distributed_state", _OtherProcess(trainer.args.distributed_state, session.settings)
+            )
 
     def _reset(self) -> None:
         self._loss.reset()
@@ -277,7 +320,8 @@ class _Training:
         self._is_in_epoch = False
         self._begun: object = None  # Step and number of restores at the last `on_step_begin`.
         self._substeps = 0  # Calls of `on_substep_end` since then.
-        self._deferred = TrainerControl()  # Requests of the callbacks that wait for a step, or for the end of the epoch.
+        # Requests of the callbacks that wait for a step, or for the end of the epoch.
+        self._deferred = TrainerControl()
         self._serve: Callable[[], None] = lambda: None  # Logs, evaluates and saves the last step, as the control asks.
         self._undo = contextlib.ExitStack()  # Patches of one training.
 
@@ -286,7 +330,8 @@ class _Training:
     def train(self, usual: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
         self._session.begin_training()
         self._session.configure(**self.options)
-        self._session.compare_frozen(_compat.models_and_loaders_of(self._trainer.accelerator))  # Such as a reference model.
+        # Such as a reference model.
+        self._session.compare_frozen(_compat.models_and_loaders_of(self._trainer.accelerator))
         self._reset()
         self._ignore_keys = args[2] if len(args) > 2 else kwargs.get("ignore_keys_for_eval")
         checkpoint = args[0] if args else kwargs.get("resume_from_checkpoint")
@@ -296,7 +341,11 @@ class _Training:
             output = usual(*args, **kwargs)
         self._feeder.end_training()
         trainer = self._trainer
-        if not self._session.settings.is_main_now and trainer.args.load_best_model_at_end and trainer.state.best_model_checkpoint:
+        if (
+            not self._session.settings.is_main_now
+            and trainer.args.load_best_model_at_end
+            and trainer.state.best_model_checkpoint
+        ):
             _compat.load_best_model(trainer)  # The next training sends only the weights that train.
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
 
@@ -308,7 +357,8 @@ class _Training:
         Before version 5.3, Transformers passes `batch_size`, and takes the limit from the loader's length.
         """
         epochs, self._steps_in_epoch, *unchanged, _, max_steps = usual(args, loader, *batch_size)
-        session, inner = self._session, getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+        # Accelerate wraps PyTorch's loader.
+        session, inner = self._session, getattr(loader, "base_dataloader", loader)
         self._loader = loader
         accelerator = self._trainer.accelerator  # Each trial of a search has a new one.
         accelerator.belongs_to_trainer = True
@@ -319,28 +369,41 @@ class _Training:
             start_lazily(inner)
             # Trainers that generate their samples count their micro-batches, and compare the samples of a step.
             if hasattr(args, "num_generations") or session.setup.own_batching.batch_size > args.train_batch_size:
-                session.configure(division=dataclasses.replace(session.setup.division, batch_size=0, keeps_iterations=True))
+                session.configure(
+                    division=dataclasses.replace(session.setup.division, batch_size=0, keeps_iterations=True)
+                )
         if type(session.setup.order) is Order and not session.settings.policy:  # All workers have the same samples.
-            costs = find_costs(inner, session.setup.division.batch_size, self._trainer.train_dataset, args.length_column_name)
+            costs = find_costs(
+                inner, session.setup.division.batch_size, self._trainer.train_dataset, args.length_column_name
+            )
             session.configure(costs=costs)
         if session.setup.run_batching:
-            max_steps = args.max_steps if args.max_steps > 0 else math.ceil(args.num_train_epochs * session.setup.epoch_steps)
+            max_steps = (
+                args.max_steps if args.max_steps > 0 else math.ceil(args.num_train_epochs * session.setup.epoch_steps)
+            )
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
-        session.configure(last_step=max_steps, optimizer_settings=settings, has_all_components=True, logs_whole_loss=True)
+        session.configure(
+            last_step=max_steps, optimizer_settings=settings, has_all_components=True, logs_whole_loss=True
+        )
         session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks, hook_owner=self._trainer)
         if batch_size:
             _compat.hide_length_from_trainer(loader)
         return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps
 
     def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:
-        """The session must wrap `step` before Accelerate does. With float16, Accelerate puts back the `step` that it has found."""
+        """The session must wrap `step` before Accelerate does.
+
+        With float16, Accelerate puts back the `step` that it has found.
+        """
         result = usual(*args, **kwargs)
         self._session.begin_training()  # A script may call this before train().
         self._session.add(self._trainer.optimizer)
         return result
 
-    def get_batch_samples(self, usual: Callable[..., Any], own_data: Iterator[Any], _: int, device: torch.device) -> tuple[list[Any], Any]:
+    def get_batch_samples(
+        self, usual: Callable[..., Any], own_data: Iterator[Any], _: int, device: torch.device
+    ) -> tuple[list[Any], Any]:
         trainer, feeder = self._trainer, self._feeder
         if not self._is_in_epoch:
             self._begin_epoch()
@@ -356,17 +419,27 @@ class _Training:
         self._counters.begin_window(work)
         if not self._follows_metric():
             self._evaluation.offer(work.window)
-        if items is None and type(trainer).compute_loss is Trainer.compute_loss and not (self._session.step and self._session.step.is_sum):
+        if (
+            items is None
+            and type(trainer).compute_loss is Trainer.compute_loss
+            and not (self._session.step and self._session.step.is_sum)
+        ):
             self._share_by_tokens(work)
-        # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other workers.
-        empty = dict.fromkeys([getattr(trainer.model, "main_input_name", "input_ids"), "attention_mask"], torch.zeros(0))
+        # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other
+        # workers.
+        empty = dict.fromkeys(
+            [getattr(trainer.model, "main_input_name", "input_ids"), "attention_mask"], torch.zeros(0)
+        )
         calls = trainer.args.gradient_accumulation_steps
         return (work.batches + [empty] * calls)[:calls], None if items is None else torch.as_tensor(items)
 
     def training_step(
         self, usual: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
     ) -> torch.Tensor:
-        """Trains one micro-batch. If this worker has more micro-batches than the Trainer makes calls, the last call trains the rest."""
+        """Trains one micro-batch.
+
+        If this worker has more micro-batches than the Trainer makes calls, the last call trains the rest.
+        """
         assert self._work
         first, self._calls = self._calls, self._calls + 1
         numbers = range(len(self._work.batches))[
@@ -381,9 +454,13 @@ class _Training:
 
     # ---- events of the Trainer's callbacks ----
 
-    def on_train_begin(self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
+    def on_train_begin(
+        self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
+    ) -> TrainerControl:
         trainer, session = self._trainer, self._session
-        session.add(trainer.model, trainer.optimizer, trainer.lr_scheduler, *filter(None, [trainer.accelerator.scaler]))
+        session.add(
+            trainer.model, trainer.optimizer, trainer.lr_scheduler, *filter(None, [trainer.accelerator.scaler])
+        )
         session.start_at(state.global_step)
         self._shown = state.global_step
         intervals = ((args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps))
@@ -401,7 +478,9 @@ class _Training:
                 decisions.add(type(callback).__name__, _Callback(callback, folder))
         return usual(args, state, control)
 
-    def on_step_end(self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
+    def on_step_end(
+        self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
+    ) -> TrainerControl:
         assert self._work
         work = self._work
         self._loss.end_step(work)
@@ -411,12 +490,15 @@ class _Training:
         _add_requests(control, self._deferred)
         self._deferred = TrainerControl()
         if not may_evaluate:
-            control.should_log &= state.global_step > self._events.logged  # The replica may have brought this step's log.
+            # The replica may have brought this step's log.
+            control.should_log &= state.global_step > self._events.logged
             _add_requests(self._deferred, control)
             control.should_log = control.should_evaluate = control.should_save = control.should_training_stop = False
         return control
 
-    def on_epoch_end(self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl) -> TrainerControl:
+    def on_epoch_end(
+        self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
+    ) -> TrainerControl:
         trainer, session, cursor = self._trainer, self._session, self._session.cursor
         _add_requests(control, self._deferred)
         self._deferred, self._is_in_epoch = TrainerControl(), False
@@ -427,12 +509,15 @@ class _Training:
         is_last = cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)
         trainer.control = self._show_step(control)
         trainer.control.should_training_stop |= is_last
-        self._on_requests(self._serve)  # The callbacks may have asked to log, evaluate or save after the epoch's last step.
+        # The callbacks may have asked to log, evaluate or save after the epoch's last step.
+        self._on_requests(self._serve)
         control = usual(args, state, trainer.control)
         control.should_training_stop |= is_last
         return control
 
-    def _call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any) -> Any:
+    def _call_event(
+        self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any
+    ) -> Any:
         """The callbacks see each step once, however many windows it takes.
 
         A dry run gets its step's `on_step_begin` early, because a callback may set up the loss there.
@@ -462,7 +547,11 @@ class _Training:
     def load_state_dict(self, values: dict[str, Any], progress: Progress, load_weights: Callable[[], None]) -> None:
         events, step, is_main = self._events, progress.step, self._session.settings.is_main_now
         # The main worker makes the evaluation of this step by itself.
-        newer = [event for event in events.new_in(values["events"], step) if event.step < step or event.is_training_log or not is_main]
+        newer = [
+            event
+            for event in events.new_in(values["events"], step)
+            if event.step < step or event.is_training_log or not is_main
+        ]
         if missed := sorted(events.new_in(self._recorded(), step) + newer, key=lambda event: event.step):
             if events.own_callbacks:
                 load_weights()
@@ -470,7 +559,9 @@ class _Training:
             if is_main:
                 events.report_delay(missed)
         self._counters.load_state_dict(values["counters"])
-        self._loss.means = {name: _Mean(float(values["means"][name][0]), int(values["means"][name][1])) for name in self._loss.means}
+        self._loss.means = {
+            name: _Mean(float(values["means"][name][0]), int(values["means"][name][1])) for name in self._loss.means
+        }
 
     # ---- logs and evaluations ----
 
@@ -486,7 +577,11 @@ class _Training:
             evaluates, control.should_evaluate = control.should_evaluate, False
             with _compat.without_checkpoints(trainer):
                 serve()
-                if evaluates and self._events.evaluated < trainer.state.global_step and (self._follows_metric() or self._await_metrics()):
+                if (
+                    evaluates
+                    and self._events.evaluated < trainer.state.global_step
+                    and (self._follows_metric() or self._await_metrics())
+                ):
                     trainer.control.should_evaluate = True
                     serve()
 
@@ -499,14 +594,21 @@ class _Training:
 
         def has_decisions() -> bool:
             self._evaluation.help()
-            return any(event.name == "on_evaluate" and event.step >= step for event in events.new_in(self._recorded(), ENDLESS))
+            return any(
+                event.name == "on_evaluate" and event.step >= step
+                for event in events.new_in(self._recorded(), ENDLESS)
+            )
 
         if not session.settings.is_main_now and not session.cursor.is_behind:
             self._feeder.await_main(has_decisions, not self._is_in_epoch, self._trainer.control.should_training_stop)
         if session.settings.is_main_now or session.progress.step != step:  # `_catch_up` and `_redo_validation` follow.
             return False
         events.replay(events.new_in(self._recorded(), step))
-        return events.evaluated < step and bool(events.own_callbacks) and not (session.cursor.is_behind or self._is_cut_short())
+        return (
+            events.evaluated < step
+            and bool(events.own_callbacks)
+            and not (session.cursor.is_behind or self._is_cut_short())
+        )
 
     def _is_cut_short(self) -> bool:
         """Whether the run has ended the training, while this worker waited for a step."""
@@ -528,7 +630,10 @@ class _Training:
     # ---- private ----
 
     def _begin_epoch(self) -> None:
-        session, set_epoch = self._session, getattr(self._loader, "set_epoch", None) if self._feeder.is_shared else None
+        session, set_epoch = (
+            self._session,
+            getattr(self._loader, "set_epoch", None) if self._feeder.is_shared else None,
+        )
         self._is_in_epoch = True
         if is_first := not session.has_joined:
             if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
@@ -546,18 +651,25 @@ class _Training:
         """Older versions of Transformers may miss the step at the end of an epoch."""
         if length_of(self._loader) is None:
             if versions.is_before("transformers", "5.27"):
-                text = "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients"
+                text = (
+                    "the run steps at the end of the stream. Alone, Transformers before 5.27 may carry those gradients"
+                )
                 self._session.backend.report(Effect.DIFFERENCE, "stream_end", f"{text} into the next epoch")
         elif versions.is_before("transformers", "4.52"):
             if 0 < self._trainer.num_examples(self._loader) % self._feeder.accumulation < batches:
-                text = "the run trains the last batches of each epoch. Alone, Transformers before 4.52 leaves some of them out"
+                text = (
+                    "the run trains the last batches of each epoch. "
+                    "Alone, Transformers before 4.52 leaves some of them out"
+                )
                 self._session.backend.report(Effect.DIFFERENCE, "epoch_end", text)
 
     def _pass_steps_of_others(self) -> bool:
         """Returns False if a callback ends the epoch or the training after one of these steps."""
         trainer = self._trainer
         for _ in self._feeder.steps_of_others():
-            trainer.control = self._show_step(trainer.callback_handler.on_step_begin(trainer.args, trainer.state, trainer.control))
+            trainer.control = self._show_step(
+                trainer.callback_handler.on_step_begin(trainer.args, trainer.state, trainer.control)
+            )
             if trainer.control.should_log:
                 self._loss.repeat_last()
             self._on_requests(self._serve)
@@ -577,10 +689,17 @@ class _Training:
         return not trainer.control.should_training_stop
 
     def _share_by_tokens(self, work: Work) -> None:
-        """The model takes the mean over the tokens of each micro-batch. So a part of a micro-batch counts by its share of these tokens."""
+        """The model takes the mean over the tokens of each micro-batch.
+
+        So a part of a micro-batch counts by its share of these tokens.
+        """
         model = self._trainer.model
         for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
-            if one.weight and (work.accumulation == 1 or one.whole) and (own := _count_tokens(model, batch)) is not None:
+            if (
+                one.weight
+                and (work.accumulation == 1 or one.whole)
+                and (own := _count_tokens(model, batch)) is not None
+            ):
                 whole = 1 if work.accumulation == 1 else _count_tokens(model, self._read(one.whole))
                 work.shares[number] = own / (whole or 1)
 
@@ -603,14 +722,19 @@ class _Training:
         self._counters.advance(progress.step)
         _add_requests(control, missed)
         if missed.should_evaluate or missed.should_save:
-            decides = missed.should_evaluate and args.metric_for_best_model  # Early stopping and the best model need that metric.
-            self._session.backend.report(Effect.DIFFERENCE if decides else Effect.NOTE, "late_validation", LATE_VALIDATION)
+            # Early stopping and the best model need that metric.
+            decides = missed.should_evaluate and args.metric_for_best_model
+            self._session.backend.report(
+                Effect.DIFFERENCE if decides else Effect.NOTE, "late_validation", LATE_VALIDATION
+            )
         state.global_step, state.epoch = progress.step, progress.step / self._steps_in_epoch
         if feeder.is_shared:
             length = feeder.length
             if self._session.setup.stream:
                 length = length_of(self._loader) or self._steps_in_epoch * feeder.accumulation
-            state.epoch = progress.epoch + min(1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length)
+            state.epoch = progress.epoch + min(
+                1.0, (progress.step - progress.epoch_start) * feeder.accumulation / length
+            )
         is_new, self._shown = progress.step > self._shown, progress.step
         if is_new:
             control = self._trainer.callback_handler.call_event("on_step_end", args, state, control)
@@ -618,7 +742,10 @@ class _Training:
         return control
 
     def _follows_metric(self) -> bool:
-        """Says whether the scheduler steps after each evaluation. Then all workers must evaluate, to keep the same learning rate."""
+        """Says whether the scheduler steps after each evaluation.
+
+        Then all workers must evaluate, to keep the same learning rate.
+        """
         kinds = (torch.optim.lr_scheduler.ReduceLROnPlateau, getattr(transformers.optimization, "GreedyLR", ()))
         return isinstance(self._trainer.lr_scheduler, kinds)
 
@@ -634,7 +761,11 @@ def _count_tokens(model: Any, batch: Mapping[str, Any]) -> int | None:
     labels = batch.get("labels")
     if not isinstance(labels, torch.Tensor):
         return None
-    is_causal = hasattr(model, "can_generate") and model.can_generate() and not getattr(model.config, "is_encoder_decoder", False)
+    is_causal = (
+        hasattr(model, "can_generate")
+        and model.can_generate()
+        and not getattr(model.config, "is_encoder_decoder", False)
+    )
     return int(batch.get("shift_labels", labels[..., 1:] if is_causal else labels).ne(-100).sum())
 
 

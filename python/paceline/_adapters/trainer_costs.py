@@ -23,11 +23,15 @@ _MAX_SAMPLES = 10**7
 
 
 def find_costs(loader: DataLoader[Any], batch_size: int, source: Any, column: str) -> Costs | None:
-    """Returns None if the lengths are unknown or equal. `source` is the script's data set, which may have a column of lengths."""
+    """Returns None if the lengths are unknown or equal.
+
+    `source` is the script's data set, which may have a column of lengths.
+    """
     dataset: Any = loader.dataset
     if not (type(dataset) is list or _is_arrow(dataset)) or not 0 < batch_size <= len(dataset) <= _MAX_SAMPLES:
         return None
-    with contextlib.suppress(Exception):  # A column may be missing or hold other things, and a collator may raise anything.
+    # A column may be missing or hold other things, and a collator may raise anything.
+    with contextlib.suppress(Exception):
         if _has_tokens(dataset):
             lengths, is_padded = _as_collated(_token_counts(dataset), loader)
         else:  # The loader's data set lacks the columns that the model does not take.
@@ -71,7 +75,10 @@ def _column(dataset: Any, name: str) -> NDArray[Any]:
 
 
 def _as_collated(lengths: NDArray[Any], loader: DataLoader[Any]) -> tuple[NDArray[Any], bool]:
-    """A collator may truncate, pad to a fixed length, or join its samples. Returns the lengths after it, and whether it pads."""
+    """A collator may truncate, pad to a fixed length, or join its samples.
+
+    Returns the lengths after it, and whether it pads.
+    """
 
     def tokens(*indices: int) -> int:
         return int(collate([copy_of(dict(loader.dataset[index])) for index in indices])["input_ids"].numel())

@@ -17,10 +17,12 @@ from paceline._step.session import Session
 
 
 class Counters:
-    """Replaces what the `Trainer` counts in a window: `total_flos`, `num_input_tokens_seen` and TRL's `num_tokens`, in this order.
+    """Replaces what the `Trainer` counts in a window: `total_flos`, `num_input_tokens_seen` and TRL's `num_tokens`, in
+    this order.
 
-    A part has less padding than its batch, so the workers' counts would not add up. If the script counts tokens, each worker reads
-    the whole step. Otherwise it scales the counts of its own samples. A step that it skips counts as much as its last one.
+    A part has less padding than its batch, so the workers' counts would not add up. If the script counts tokens, each
+    worker reads the whole step. Otherwise it scales the counts of its own samples. A step that it skips counts as much
+    as its last one.
     """
 
     def __init__(self, trainer: Trainer, session: Session, read: Callable[[Any], Any]) -> None:
@@ -29,8 +31,12 @@ class Counters:
         self._before = self._totals()  # Counts before the open window.
         self._of_step = [0.0, 0.0, 0.0]
         self._mode = trainer.args.include_num_input_tokens_seen
-        has_cheap_data = isinstance(trainer.processing_class, PreTrainedTokenizerBase) and not trainer.args.dataloader_num_workers
-        self._reads_all = self._mode not in ("no", False) or (has_cheap_data and _compat.trl_tokens(trainer) is not None)
+        has_cheap_data = (
+            isinstance(trainer.processing_class, PreTrainedTokenizerBase) and not trainer.args.dataloader_num_workers
+        )
+        self._reads_all = self._mode not in ("no", False) or (
+            has_cheap_data and _compat.trl_tokens(trainer) is not None
+        )
         self._is_divided = bool(session.setup.order and session.setup.division.batch_size)
 
     def begin_window(self, work: Work) -> None:
@@ -64,11 +70,19 @@ class Counters:
 
     def _totals(self) -> list[float]:
         trainer = self._trainer
-        return [trainer.state.total_flos + trainer.current_flos, trainer.state.num_input_tokens_seen, _compat.trl_tokens(trainer) or 0]
+        return [
+            trainer.state.total_flos + trainer.current_flos,
+            trainer.state.num_input_tokens_seen,
+            _compat.trl_tokens(trainer) or 0,
+        ]
 
     def _set(self, totals: Sequence[float]) -> None:
         trainer = self._trainer
-        trainer.state.total_flos, trainer.current_flos, trainer.state.num_input_tokens_seen = float(totals[0]), 0, round(totals[1])
+        trainer.state.total_flos, trainer.current_flos, trainer.state.num_input_tokens_seen = (
+            float(totals[0]),
+            0,
+            round(totals[1]),
+        )
         _compat.set_trl_tokens(trainer, round(totals[2]))
 
     def _whole(self, work: Work, indices: Any) -> Any:
@@ -80,11 +94,16 @@ class Counters:
         batches = [batch for batch in batches if isinstance(batch, Mapping) and torch.is_tensor(batch.get(name))]
         if not batches:
             return [0, 0, 0]
-        size, padding = sum(batch[name].numel() for batch in batches), getattr(trainer.processing_class, "pad_token_id", None)
+        size, padding = (
+            sum(batch[name].numel() for batch in batches),
+            getattr(trainer.processing_class, "pad_token_id", None),
+        )
         masks = [batch["attention_mask"] for batch in batches if torch.is_tensor(batch.get("attention_mask"))]
         attended = sum(int(mask.sum()) for mask in masks) if masks else size
         tokens = 0 if self._mode in ("no", False) else size
         if self._mode == "non_padding":
-            tokens = attended if masks or padding is None else sum(int(batch[name].ne(padding).sum()) for batch in batches)
+            tokens = (
+                attended if masks or padding is None else sum(int(batch[name].ne(padding).sum()) for batch in batches)
+            )
         # One call is enough, and each call walks through the whole model.
         return [trainer.floating_point_ops(batches[0]) * size / max(1, batches[0][name].numel()), tokens, attended]

@@ -1,12 +1,14 @@
 """Divides the evaluations of a `Trainer` among the workers.
 
-The main worker runs its usual loop over all batches, so their order, its random draws and `compute_metrics` stay as they are alone.
-Only `prediction_step` changes: it returns a helper's result, if that helper has had the same model and the same batch.
+The main worker runs its usual loop over all batches, so their order, its random draws and `compute_metrics` stay as
+they are alone. Only `prediction_step` changes: it returns a helper's result, if that helper has had the same model and
+the same batch.
 
 Each helper sends an `Offer` in the step before. The main worker sends `Tasks`, and gets a `Result` for each batch.
 Any message may get lost, and any helper may die. The main worker then computes the batch itself.
 
-The main worker may lie. So a helper uses the options of its own script, and sends no labels and no other tensor of its batch.
+The main worker may lie. So a helper uses the options of its own script, and sends no labels and no other tensor of its
+batch.
 """
 
 from __future__ import annotations
@@ -114,7 +116,10 @@ class _Channel:
 def _parse(tree: Any) -> Message | None:
     with contextlib.suppress(Exception):  # Values from a peer can raise anything.
         message: Message = {"Offer": Offer, "Tasks": Tasks, "Result": Result}[tree[0]](**tree[1])
-        types = ((str(field.type).partition("[")[0], type(getattr(message, field.name)).__name__) for field in dataclasses.fields(message))
+        types = (
+            (str(field.type).partition("[")[0], type(getattr(message, field.name)).__name__)
+            for field in dataclasses.fields(message)
+        )
         has_types = all(wanted in ("Any", found) for wanted, found in types)
         if has_types and 0 <= message.sender < _MAX_RANK and 0 <= getattr(message, "seconds", 0) < math.inf:
             return message
@@ -146,7 +151,11 @@ class SharedEvaluation:
         """A window begins. If an evaluation may follow it, the main worker learns in time who will help."""
         session, setup = self._session, self._session.setup
         is_exact = window.counts and window.assignment and window.assignment.mode == "exact"
-        if not is_exact or self._trainer.args.eval_strategy == "no" or not (window.is_last(setup) or setup.sync_step() == window.step + 1):
+        if (
+            not is_exact
+            or self._trainer.args.eval_strategy == "no"
+            or not (window.is_last(setup) or setup.sync_step() == window.step + 1)
+        ):
             return
         self._channel.receive()  # Old messages must not fill the queue.
         if self._seconds and not session.settings.is_main_now and not setup.cutter.limit and self._can_share():
@@ -180,7 +189,9 @@ class SharedEvaluation:
         """Returns None if this worker evaluates alone."""
         trainer, step, names = self._trainer, self._session.progress.step, _data_sets(self._trainer)
         self._channel.receive()
-        offers = {rank: offer.seconds for rank, offer in self._channel.offers.items() if offer.step == step and offer.seconds}
+        offers = {
+            rank: offer.seconds for rank, offer in self._channel.offers.items() if offer.step == step and offer.seconds
+        }
         offers = {rank: seconds for rank, seconds in offers.items() if self._failures[prefix, rank] < _MAX_FAILURES}
         if not (offers and prefix in names and self._can_share() and len(batches := _batches(loader)) > 1):
             return None
@@ -196,8 +207,8 @@ class SharedEvaluation:
     def _can_share(self) -> bool:
         """Says whether other workers can help with an evaluation.
 
-        They cannot with a schedule-free optimizer, which evaluates other weights than it trains. They cannot with a compiled model either,
-        because a helper could not interrupt a compilation when the next step begins.
+        They cannot with a schedule-free optimizer, which evaluates other weights than it trains. They cannot with a
+        compiled model either, because a helper could not interrupt a compilation when the next step begins.
         """
         changes_weights = any(hasattr(optimizer, "eval") for optimizer in self._session.components.optimizers)
         model = self._trainer.model
@@ -208,7 +219,9 @@ class SharedEvaluation:
 class _Lead:
     """The main worker's side of one loop over a data set."""
 
-    def __init__(self, trainer: Trainer, session: Session, channel: _Channel, schedule: Schedule, number: int, prefix: str) -> None:
+    def __init__(
+        self, trainer: Trainer, session: Session, channel: _Channel, schedule: Schedule, number: int, prefix: str
+    ) -> None:
         self._trainer, self._session, self._channel, self._schedule = trainer, session, channel, schedule
         self._number, self._prefix, self._usual = number, prefix, trainer.prediction_step
         self._batch = -1
@@ -220,7 +233,9 @@ class _Lead:
         self._polled = time.perf_counter()
         self._saved = 0.0  # seconds
 
-    def prediction_step(self, model: torch.nn.Module, inputs: Any, prediction_loss_only: bool, ignore_keys: Any = None) -> Any:
+    def prediction_step(
+        self, model: torch.nn.Module, inputs: Any, prediction_loss_only: bool, ignore_keys: Any = None
+    ) -> Any:
         self._batch += 1
         options = {"prediction_loss_only": prediction_loss_only, "ignore_keys": ignore_keys}
         if (outputs := self._from_helper(inputs, options)) is not None:
@@ -270,7 +285,10 @@ class _Lead:
     def _poll(self) -> None:
         earliest, self._polled = self._polled, time.perf_counter()
         for result in self._channel.receive():
-            if (result.step, result.evaluation) == (self._session.progress.step, self._number) and result.sender in self._schedule.helpers:
+            if (result.step, result.evaluation) == (
+                self._session.progress.step,
+                self._number,
+            ) and result.sender in self._schedule.helpers:
                 try:
                     self._verify(result)
                     self._schedule.add_result(result.sender, result.batch, result.seconds, earliest, self._polled)
@@ -314,7 +332,10 @@ class _Withdrawn(BaseException):
 
 
 class _Helper:
-    """Computes batches for the main worker. The model's mode, the random generators and TRL's metrics stay as they are."""
+    """Computes batches for the main worker.
+
+    The model's mode, the random generators and TRL's metrics stay as they are.
+    """
 
     def __init__(self, trainer: Trainer, session: Session, channel: _Channel, ignore_keys: list[str] | None) -> None:
         self._trainer, self._session, self._channel, self._ignore_keys = trainer, session, channel, ignore_keys
@@ -331,7 +352,13 @@ class _Helper:
         if not tasks or tasks.step != self._session.progress.step or self._session.settings.is_main_now:
             return
         if self._key != _key_of(tasks):
-            self._key, self._done, self._has_refused, self._loader, self._shown = _key_of(tasks), set(), False, None, None
+            self._key, self._done, self._has_refused, self._loader, self._shown = (
+                _key_of(tasks),
+                set(),
+                False,
+                None,
+                None,
+            )
         try:
             if not self._has_refused and next(self._wanted(), None) is not None:
                 self._work(tasks)
@@ -349,7 +376,8 @@ class _Helper:
 
     def _work(self, tasks: Tasks) -> None:
         restores, trainer = self._session.cursor.restores, self._trainer
-        is_loss_only = trainer.compute_metrics is None or trainer.args.prediction_loss_only  # As `Trainer.evaluate` decides.
+        # As `Trainer.evaluate` decides.
+        is_loss_only = trainer.compute_metrics is None or trainer.args.prediction_loss_only
         options = {"prediction_loss_only": is_loss_only, "ignore_keys": self._ignore_keys}
         with self._evaluating(tasks.prefix) as reader:
             batches, model = _batches(self._loader), checks.ModelState(trainer)
@@ -398,7 +426,9 @@ class _Helper:
         metrics.clear()
         try:
             with torch.nn.modules.module.register_module_forward_pre_hook(check):
-                outputs = trainer.prediction_step(trainer.model, inputs, options["prediction_loss_only"], options["ignore_keys"])
+                outputs = trainer.prediction_step(
+                    trainer.model, inputs, options["prediction_loss_only"], options["ignore_keys"]
+                )
             self._session.replica.model.await_devices()
             return outputs, dict(metrics)
         finally:
@@ -411,7 +441,11 @@ def _key_of(tasks: Tasks) -> object:
 
 def _data_sets(trainer: Trainer) -> dict[str, str | None]:
     """Returns the argument of `get_eval_dataloader` for each prefix of metrics."""
-    return {f"eval_{name}": name for name in trainer.eval_dataset} if isinstance(trainer.eval_dataset, dict) else {"eval": None}
+    return (
+        {f"eval_{name}": name for name in trainer.eval_dataset}
+        if isinstance(trainer.eval_dataset, dict)
+        else {"eval": None}
+    )
 
 
 def _inner(loader: Any) -> Any:
@@ -420,7 +454,11 @@ def _inner(loader: Any) -> Any:
 
 def _batches(loader: object) -> list[Any]:
     """Returns the indices of each batch, or none if the workers cannot share the loader."""
-    if type(loader) is not DataLoader or isinstance(loader.dataset, IterableDataset) or type(loader.batch_sampler) is not BatchSampler:
+    if (
+        type(loader) is not DataLoader
+        or isinstance(loader.dataset, IterableDataset)
+        or type(loader.batch_sampler) is not BatchSampler
+    ):
         return []
     with Generators(loader).preserved():
         return list(loader.batch_sampler) if len(loader) <= _MAX_BATCHES else []

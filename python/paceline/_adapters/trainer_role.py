@@ -1,7 +1,10 @@
-"""Tells the callbacks of a `Trainer` whether their worker is the main one. That can change in the middle of a training.
+"""Tells the callbacks of a `Trainer` whether their worker is the main one.
 
-A callback may open a file or a tracker in `on_train_begin`, on the main worker only. It would fail if its worker became the main one
-later, and a second `on_train_begin` could reset its state. So such a callback keeps its first role, and the new main worker names it.
+That can change in the middle of a training.
+
+A callback may open a file or a tracker in `on_train_begin`, on the main worker only. It would fail if its worker
+became the main one later, and a second `on_train_begin` could reset its state. So such a callback keeps its first
+role, and the new main worker names it.
 """
 
 from __future__ import annotations
@@ -25,7 +28,8 @@ class Role:
     def __init__(self, trainer: Trainer, settings: Settings) -> None:
         self._trainer, self._settings = trainer, settings
         self._is_hidden = False
-        self._unprepared: list[TrainerCallback] = []  # Callbacks that have begun a training while another worker was the main one.
+        # Callbacks that have begun a training while another worker was the main one.
+        self._unprepared: list[TrainerCallback] = []
         self._is_main = settings.is_main_now
         self._show()
 
@@ -41,7 +45,9 @@ class Role:
             self._is_hidden = before
             self._show()
 
-    def call_event(self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: Any, **values: Any) -> Any:
+    def call_event(
+        self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: Any, **values: Any
+    ) -> Any:
         handler = self._trainer.callback_handler
         if self._settings.is_main_now and not (self._is_main or self._is_hidden):
             self._take_over()
@@ -64,7 +70,10 @@ class Role:
         bars = [callback for callback in self._unprepared if isinstance(callback, ProgressCallback)]
         self._unprepared = [callback for callback in self._unprepared if callback not in bars]
         if names := ", ".join(type(callback).__name__ for callback in self._unprepared):
-            text = "paceline: state.is_world_process_zero stays false for %s, whose on_train_begin ran before this worker was the main one"
+            text = (
+                "paceline: state.is_world_process_zero stays false for %s, "
+                "whose on_train_begin ran before this worker was the main one"
+            )
             logger.warning(text, names)
         for bar in bars:
             ProgressCallback.on_train_begin(bar, trainer.args, trainer.state, trainer.control)

@@ -1,6 +1,7 @@
 """Lets all workers train the trials of `Trainer.hyperparameter_search`. Only the main worker has Optuna's study.
 
-The others need a trial before they can make its model and join the run. So it travels in the run's status, as `Session.search`.
+The others need a trial before they can make its model and join the run. So it travels in the run's status, as
+`Session.search`.
 """
 
 from __future__ import annotations
@@ -38,7 +39,9 @@ def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args:
     backend = HPSearchBackend(options.get("backend") or default_hp_search_backend())
     if session.settings.is_main_now:
         if backend != HPSearchBackend.OPTUNA:
-            logger.warning("paceline: this search takes only the main worker. With backend='optuna', all workers train each trial")
+            logger.warning(
+                "paceline: this search takes only the main worker. With backend='optuna', all workers train each trial"
+            )
         best = usual(*args, **kwargs)
         runs = [[run.run_id, run.objective] for run in (best if isinstance(best, list) else [best])]
         session.share_search(trial=None, ended_before=_next_training(session), best=runs)
@@ -62,14 +65,19 @@ def _follow(trainer: Trainer, session: Session) -> list[BestRun]:
         try:
             news = json.loads(_ask_run(session))
             if trials and news.get("ended_before") == _next_training(session):
-                return [BestRun(name, objective, trials[name].params) for name, objective in news["best"]] or _stay_out()
+                return [
+                    BestRun(name, objective, trials[name].params) for name, objective in news["best"]
+                ] or _stay_out()
             trial = optuna.trial.FixedTrial(dict(news["trial"][0]), int(news["trial"][1]))
             trainer.hp_space(trial)  # This checks the peer's values.
         except (AttributeError, LookupError, TypeError, ValueError, OverflowError, RecursionError):
             _stay_out()
         trials[str(trial.number)] = trial
         trainer.train(trial=trial)
-    raise Unavailable("the search has lost its main worker, which had Optuna's study", "give the study a storage, and start a new run")
+    raise Unavailable(
+        "the search has lost its main worker, which had Optuna's study",
+        "give the study a storage, and start a new run",
+    )
 
 
 def _next_training(session: Session) -> int:

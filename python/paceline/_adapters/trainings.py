@@ -20,8 +20,8 @@ from paceline.errors import InvalidArgument
 class Trainings:
     """Collects what a framework prepares, and calls `prepare` when the script begins a loop over its training data.
 
-    New optimizers begin a new training. So does another loader in the same loop, as after a resumed epoch, or with new data in each epoch.
-    `known` returns all models, loaders and scalers that the framework has.
+    New optimizers begin a new training. So does another loader in the same loop, as after a resumed epoch, or with new
+    data in each epoch. `known` returns all models, loaders and scalers that the framework has.
     """
 
     _attached: ClassVar[object] = None  # The session's components in the last training that this class has begun.
@@ -33,13 +33,16 @@ class Trainings:
         self._loader: Any = None
         self._place: list[object] = []  # Code and line of each call that leads to the training loop.
         self._last_start: object = None  # Place and moment of the last loop over any loader.
-        self._first_weights: weakref.WeakKeyDictionary[torch.nn.Module, list[list[float]]] = weakref.WeakKeyDictionary()
+        self._first_weights: weakref.WeakKeyDictionary[torch.nn.Module, list[list[float]]] = (
+            weakref.WeakKeyDictionary()
+        )
 
     @classmethod
     def refuse_late_prepare(cls, session: Session, objects: Sequence[Any]) -> None:
         """Raises an error if the script calls `prepare` after it has read a batch from a framework's loader.
 
-        That read has already begun a training. `prepare` would begin a second one, which a worker that missed the first could not join.
+        That read has already begun a training. `prepare` would begin a second one, which a worker that missed the
+        first could not join.
         """
         if session.components is cls._attached and _has_optimizer_of(session, objects):
             raise InvalidArgument(
@@ -56,11 +59,15 @@ class Trainings:
                 self._first_weights.setdefault(component, _sample_weights(component))
 
     def without_copies(self, trained: Iterable[object]) -> list[object]:
-        """Returns the known objects, except the models that had the weights of a trained model when they were prepared.
+        """Returns the known objects, except the models that had the weights of a trained model when they were
+        prepared.
 
-        Such a copy is an average or a target network. It changes, and a worker without the script's checkpoint has an older one.
+        Such a copy is an average or a target network. It changes, and a worker without the script's checkpoint has an
+        older one.
         """
-        originals = [self._first_weights[model] for model in _of_kind(torch.nn.Module, trained) if model in self._first_weights]
+        originals = [
+            self._first_weights[model] for model in _of_kind(torch.nn.Module, trained) if model in self._first_weights
+        ]
         copies = [model for model, weights in self._first_weights.items() if weights in originals]
         return [obj for obj in self._known() if obj not in copies]
 
@@ -74,7 +81,8 @@ class Trainings:
         if self._has_script_prepared():
             self._waiting, self._objects = [], []
         place = _place_in_script()
-        is_zipped = self._last_start == (place, current().moment)  # As in zip(a, b). The workers share only one of these loaders.
+        # As in zip(a, b). The workers share only one of these loaders.
+        is_zipped = self._last_start == (place, current().moment)
         if is_zipped and place == self._place:
             self._place = []
         is_next = loader is not self._loader and place == self._place and not self._is_validating()
@@ -84,7 +92,8 @@ class Trainings:
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
             Trainings._attached = None
             current().begin_training()
-            current().compare_frozen(self.without_copies(objects))  # It comes first, because `_prepare` may join the run.
+            # It comes first, because `_prepare` may join the run.
+            current().compare_frozen(self.without_copies(objects))
             self._prepare(loader, *objects)
             Trainings._attached = current().components
             usual = type(loader).__iter__
@@ -105,15 +114,26 @@ class Trainings:
         loaders = _of_kind(DataLoader, waiting) or _of_kind(DataLoader, known) or [loader]
         if not optimizers or loader is not min(loaders, key=_is_in_order):
             return []
-        trained = {parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]}
+        trained = {
+            parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]
+        }
         models = [model for model in _of_kind(torch.nn.Module, known) if trained.intersection(model.parameters())]
         if not models:
-            raise InvalidArgument("the framework has an optimizer, but not the model that it trains", "give it the model too")
-        schedulers = [wrapper for wrapper in waiting if hasattr(wrapper, "scheduler") and not isinstance(wrapper, torch.nn.Module)]
+            raise InvalidArgument(
+                "the framework has an optimizer, but not the model that it trains", "give it the model too"
+            )
+        schedulers = [
+            wrapper
+            for wrapper in waiting
+            if hasattr(wrapper, "scheduler") and not isinstance(wrapper, torch.nn.Module)
+        ]
         return [*models, *optimizers, *schedulers, *_of_kind(torch.amp.GradScaler, known)]
 
     def _is_validating(self) -> bool:
-        """Says whether all models are in evaluation mode. The same line of a script may loop over training and validation data."""
+        """Says whether all models are in evaluation mode.
+
+        The same line of a script may loop over training and validation data.
+        """
         return {model.training for model in self._objects if isinstance(model, torch.nn.Module)} == {False}
 
 
@@ -129,7 +149,11 @@ def _has_optimizer_of(session: Session, objects: Iterable[Any]) -> bool:
 
 
 def _sample_weights(model: torch.nn.Module) -> list[list[float]]:
-    weights = [weight for weight in model.parameters() if has_values(weight) and weight.is_floating_point() and weight.numel() > 0]
+    weights = [
+        weight
+        for weight in model.parameters()
+        if has_values(weight) and weight.is_floating_point() and weight.numel() > 0
+    ]
     return [sample_of(weight).tolist() for weight in weights[:2] + weights[-2:]]
 
 
@@ -139,7 +163,11 @@ def _of_kind(kind: type, objects: Iterable[Any]) -> list[Any]:
 
 def _place_in_script() -> list[object]:
     frames = traceback.walk_stack(sys._getframe())
-    return [(frame.f_code, line) for frame, line in frames if not frame.f_globals.get("__name__", "").startswith("paceline")]
+    return [
+        (frame.f_code, line)
+        for frame, line in frames
+        if not frame.f_globals.get("__name__", "").startswith("paceline")
+    ]
 
 
 def _is_in_order(loader: Any) -> bool:

@@ -17,21 +17,28 @@ from paceline.errors import InvalidArgument
 _CALLS = 6  # Backward passes and optimizer steps until the warning.
 _LONGEST_STEP = 30.0  # Seconds. The rest of a longer pause is no training.
 _WHAT = "the script trains without Paceline, so the workers share nothing"
-_FIX = "add `import paceline`, and before the loop: model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
+_FIX = (
+    "add `import paceline`, and before the loop: model, optimizer, loader = paceline.prepare(model, optimizer, loader)"
+)
 _ALLOW = "If the shared training comes later, add --set cluster.attach_timeout=0"
 
 
 class UnattachedWatch:
     """Warns early and stops the script late, because a script may try a few steps before its real training."""
 
-    def __init__(self, settings: Settings, is_attached: Callable[[], bool], clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, settings: Settings, is_attached: Callable[[], bool], clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self._settings, self._is_attached, self._clock = settings, is_attached, clock
         self._calls = 0
         self._last_time = 0.0
         self._seconds = 0.0  # Training time since the warning.
 
     def install(self) -> None:
-        """Keras and fastai have their own optimizers, and a script for `torch.func` calls no `backward`. So both calls count."""
+        """Keras and fastai have their own optimizers, and a script for `torch.func` calls no `backward`.
+
+        So both calls count.
+        """
 
         def backward(usual: Callable[..., None], *args: Any, **kwargs: Any) -> None:
             self.on_call()
@@ -48,7 +55,12 @@ class UnattachedWatch:
         if self._calls > _CALLS:
             self._seconds += min(now - self._last_time, _LONGEST_STEP)
         elif self._calls == _CALLS and self._settings.local == 0:
-            logger.warning("paceline: %s; %s%s", _WHAT, _FIX, f". The run stops if this lasts {limit:g} s. {_ALLOW}" if limit else "")
+            logger.warning(
+                "paceline: %s; %s%s",
+                _WHAT,
+                _FIX,
+                f". The run stops if this lasts {limit:g} s. {_ALLOW}" if limit else "",
+            )
         self._last_time = now
         if 0 < limit < self._seconds:
             raise InvalidArgument(_WHAT, f"{_FIX}. {_ALLOW}")

@@ -25,7 +25,10 @@ from paceline.errors import InvalidArgument
 
 
 class _KeptGradient:
-    """Notices whether the script clears the gradient that an earlier iteration has left. It may put another tensor into `.grad`."""
+    """Notices whether the script clears the gradient that an earlier iteration has left.
+
+    It may put another tensor into `.grad`.
+    """
 
     def __init__(self, parameter: torch.Tensor) -> None:
         self._parameter = parameter
@@ -46,7 +49,8 @@ class _KeptGradient:
 class MicroBatchLoop(LoaderLoop):
     """Gives a worker only its own micro-batches of each window.
 
-    Dummies fill the rest of a window until the script first asks where it ends. From then on the loop must follow the answer.
+    Dummies fill the rest of a window until the script first asks where it ends. From then on the loop must follow the
+    answer.
     """
 
     def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
@@ -57,15 +61,24 @@ class MicroBatchLoop(LoaderLoop):
         session.watch_updates(self._on_update)
 
     def weigh(self, step: Step, tokens: float) -> None:
-        """Keeps the micro-batches whole. Their tokens do not matter then, because all micro-batches weigh the same alone."""
+        """Keeps the micro-batches whole.
+
+        Their tokens do not matter then, because all micro-batches weigh the same alone.
+        """
         setup = self._session.setup
         if not (setup.must_slice or setup.keeps_batches_whole) and setup.division.batch_size > 1:
-            text = f"each micro-batch stays whole, because paceline.weight() counts all its tokens. {advice.SLICED_BATCHES}"
+            text = (
+                "each micro-batch stays whole, because paceline.weight() counts all its tokens. "
+                f"{advice.SLICED_BATCHES}"
+            )
             self._report(Effect.MULTIPLE, "sliced_loss", text, setup.division.batch_size)
         if step.window.traits.measures:
             step.weigh(tokens)
         elif step.window.assignment and any(0 < one.weight < 1 for one in step.window.iterations):
-            text = "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. Call it from the first step on"
+            text = (
+                "a worker has had a part of a micro-batch, and paceline.weight() needs whole ones. "
+                "Call it from the first step on"
+            )
             self._report(Effect.DIFFERENCE, "sliced_loss", text)
 
     def _must_follow(self, step: Step) -> bool:
@@ -133,7 +146,9 @@ class BatchWindow:
         self._rest: Iterator[Any] = iter(())
         self._ahead: list[Any] = []
         start = type(loader).__iter__
-        _patches.LOADER.override(loader, "__iter__", lambda own: self._follow(own, start(own)) if torch.is_grad_enabled() else start(own))
+        _patches.LOADER.override(
+            loader, "__iter__", lambda own: self._follow(own, start(own)) if torch.is_grad_enabled() else start(own)
+        )
 
     def is_complete(self) -> bool:
         if self._count % self._size == 0:

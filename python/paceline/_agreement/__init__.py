@@ -1,1 +1,3 @@
-"""Describes this worker's data, settings and code, so that the run can refuse a machine that would train something else."""
+"""Describes this worker's data, settings and code, so that the run can refuse a machine that would train something
+else.
+"""

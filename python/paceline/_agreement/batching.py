@@ -14,7 +14,8 @@ from paceline.errors import InvalidArgument, Unavailable
 _MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
 _PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
 _READING = 300.0  # seconds. A coordinator reads a large checkpoint within this time.
-_POLL_SECONDS = 0.02  # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
+# The first step waits only briefly for this worker, so a longer pause could make it miss that step.
+_POLL_SECONDS = 0.02
 
 
 @dataclasses.dataclass(frozen=True)
@@ -43,11 +44,16 @@ class Batching:
 
     def require_same_steps(self, own: Batching) -> None:
         """Refuses a script with other batches. It would derive another learning rate and schedule from them."""
-        if self.batch_size and own.batch_size and (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation):
+        if (
+            self.batch_size
+            and own.batch_size
+            and (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation)
+        ):
             raise InvalidArgument(
                 f"a step of the run has {self.accumulation} x {self.batch_size} samples, "
                 f"and a step of this script has {own.accumulation} x {own.batch_size}",
-                "use the run's batch size and gradient accumulation. The run shrinks a share that does not fit into memory",
+                "use the run's batch size and gradient accumulation. "
+                "The run shrinks a share that does not fit into memory",
             )
 
     def differs_only_in_length(self, own: Batching) -> bool:
@@ -65,7 +71,9 @@ class Batching:
     def from_json(cls, values: Any) -> Batching | None:
         """Returns None unless the values are those of `to_json`."""
         names = ("batch_size", "accumulation", "length")
-        if isinstance(values, dict) and all(isinstance(values.get(name), int) and 0 <= values[name] < 2**62 for name in names):
+        if isinstance(values, dict) and all(
+            isinstance(values.get(name), int) and 0 <= values[name] < 2**62 for name in names
+        ):
             return cls(*(values[name] for name in names), values.get("origin")) if values["accumulation"] else None  # type: ignore[call-arg]
         return None
 
@@ -73,8 +81,9 @@ class Batching:
 def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | None, int]:
     """Returns the batching of the run's first worker, and how many samples this worker's memory holds at once, or 0.
 
-    With `waits`, a worker of another machine waits for the first worker, at most until the run gives up its start. A worker of the first
-    machine may be the first worker itself. It waits only if it needs the length of a checkpoint's epochs, because it may have other data.
+    With `waits`, a worker of another machine waits for the first worker, at most until the run gives up its start. A
+    worker of the first machine may be the first worker itself. It waits only if it needs the length of a checkpoint's
+    epochs, because it may have other data.
     """
     began = answered = time.monotonic()
     needs_checkpoint = waits and settings.is_resumed and "data" in settings.accepted_topics
@@ -87,8 +96,14 @@ def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | 
                 break
         else:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
-            if batching or not (awaits_checkpoint or (waits and settings.is_remote)) or status.get("phase") != "starting":
-                limits = (worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank)
+            if (
+                batching
+                or not (awaits_checkpoint or (waits and settings.is_remote))
+                or status.get("phase") != "starting"
+            ):
+                limits = (
+                    worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank
+                )
                 if batching and status["batching"].get("training", 0) != training:
                     batching = None
                 return batching, next(limits, None) or 0

@@ -1,7 +1,10 @@
-"""Collects what decides the training on this machine. The run compares it with the first machine's, and with a checkpoint's
+"""Collects what decides the training on this machine.
+
+The run compares it with the first machine's, and with a checkpoint's
 (paceline/core/agreement.h).
 
-A fact counts only if both scripts state it. So this module leaves out whatever a checkpoint of the script's own may have changed.
+A fact counts only if both scripts state it. So this module leaves out whatever a checkpoint of the script's own may
+have changed.
 """
 
 from __future__ import annotations
@@ -34,7 +37,18 @@ from paceline._state import instances
 from paceline._state.components import Components
 from paceline._state.state import own_attributes
 
-_PACKAGES = ("torch", "torchvision", "torchaudio", "transformers", "tokenizers", "accelerate", "peft", "trl", "lightning", "timm")
+_PACKAGES = (
+    "torch",
+    "torchvision",
+    "torchaudio",
+    "transformers",
+    "tokenizers",
+    "accelerate",
+    "peft",
+    "trl",
+    "lightning",
+    "timm",
+)
 _MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
 _ROUNDING = 1e-6  # A setting may be a float32 on one machine.
 _RATES = {"lr", "initial_lr", "max_lr", "min_lr"}
@@ -59,22 +73,33 @@ class Fact:
     is_editable: bool = False
 
 
-def collect(components: Components, loader: data.DataLoader[Any] | None, epoch: int, settings: Mapping[str, object]) -> list[Fact]:
+def collect(
+    components: Components, loader: data.DataLoader[Any] | None, epoch: int, settings: Mapping[str, object]
+) -> list[Fact]:
     """`settings` has what a framework adds to the optimizer, such as clipping."""
     editable = is_fresh(components)
     schedulers = [nested for one in components.schedulers for nested in (one, *_compat.inner_schedulers(one))]
     return [
         *(_data_facts(loader, epoch) if loader is not None else ()),
         *_structure_facts(components.optimizers, schedulers),
-        *(dataclasses.replace(fact, is_editable=editable) for fact in (*_optimizer_facts(components), *_schedule_facts(schedulers))),
-        *(dataclasses.replace(fact, is_editable=True) for name, value in settings.items() for fact in _setting("optimizer", name, [value])),
+        *(
+            dataclasses.replace(fact, is_editable=editable)
+            for fact in (*_optimizer_facts(components), *_schedule_facts(schedulers))
+        ),
+        *(
+            dataclasses.replace(fact, is_editable=True)
+            for name, value in settings.items()
+            for fact in _setting("optimizer", name, [value])
+        ),
         *_average_facts(components),
         *_software_facts(),
     ]
 
 
 def of_stream(stream: Stream, step: int = 0) -> list[Fact]:
-    """Returns the facts of a stream that has begun. A part that changes from read to read is only doubtful, because it may be noise.
+    """Returns the facts of a stream that has begun.
+
+    A part that changes from read to read is only doubtful, because it may be noise.
 
     `step` is that of a checkpoint which the script has loaded. Its stream may then begin with other samples.
     """
@@ -92,7 +117,9 @@ def of_stream(stream: Stream, step: int = 0) -> list[Fact]:
                 name = f"sample {number}{key} of {label} (which must not be sharded)"
                 found.append(Fact("data", name, *content.fields, is_decisive=is_sure))
             elif number == 0:
-                found.append(Fact("data", f"sample 0{key} of {label} (which needs a seed)", *content.fields, is_decisive=False))
+                found.append(
+                    Fact("data", f"sample 0{key} of {label} (which needs a seed)", *content.fields, is_decisive=False)
+                )
     return found
 
 
@@ -113,21 +140,28 @@ def _leaves(value: object, depth: int = 4) -> list[Any]:
 
 
 def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = False) -> Iterator[Fact]:
-    """Yields the fact of a setting that has one value for each group of parameters, unless the values cannot be compared."""
+    """Yields the fact of a setting that has one value for each group of parameters, unless the values cannot be
+    compared.
+    """
     try:
         groups = [_leaves(value) for value in values]
     except TypeError:
         return
     leaves = [leaf for group in (groups[:1] if groups.count(groups[0]) == len(groups) else groups) for leaf in group]
     are_numbers = all(type(leaf) in (int, float) and abs(leaf) < 1e300 for leaf in leaves)
-    text = samples.shorten(", ".join(f"{leaf:.7g}" if isinstance(leaf, float) else str(leaf) for leaf in leaves) or "empty")
+    text = samples.shorten(
+        ", ".join(f"{leaf:.7g}" if isinstance(leaf, float) else str(leaf) for leaf in leaves) or "empty"
+    )
     # Only rates need numbers: in the distance of two vectors, a large number would hide the difference of a small one.
     rates = [float(leaf) for leaf in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
     yield Fact(topic, name, text, rates, _ROUNDING)
 
 
 def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:
-    """Yields each object with a name. The name includes its kind, because only the settings of one kind are comparable."""
+    """Yields each object with a name.
+
+    The name includes its kind, because only the settings of one kind are comparable.
+    """
     for number, component in enumerate(objects, 1):
         yield type(component).__name__ + (f" ({word} {number})" if len(objects) > 1 else ""), component
 
@@ -155,26 +189,38 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
     for name, indices in subsets:
         with contextlib.suppress(TypeError, ValueError, OverflowError):  # The keys are no numbers.
             chosen = numpy.asarray(indices.cpu() if isinstance(indices, torch.Tensor) else indices, dtype="<i8")
-            yield Fact("data", f"the subset of {name}", f"{chosen[:4].tolist()}... (checksum {zlib.crc32(chosen.tobytes()):08x})")
-    yield Fact("data", "the loader's order", "sequential" if isinstance(sampler, data.SequentialSampler) else "shuffled")
+            yield Fact(
+                "data",
+                f"the subset of {name}",
+                f"{chosen[:4].tolist()}... (checksum {zlib.crc32(chosen.tobytes()):08x})",
+            )
+    yield Fact(
+        "data", "the loader's order", "sequential" if isinstance(sampler, data.SequentialSampler) else "shuffled"
+    )
     if isinstance(drops := getattr(loader.batch_sampler, "drop_last", None), bool):
         yield Fact("data", "the loader's drop_last", str(drops))
     if isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
         for name, content in samples.read_some(loader).items():
-            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *content.fields)  # A data set may change with the epoch.
+            # A data set may change with the epoch.
+            yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *content.fields)
 
 
 # ---- optimizers and schedulers ----
 
 
 def is_fresh(components: Components) -> bool:
-    """Returns False if the script has loaded a checkpoint. That has overwritten its settings, so no edit of them can take effect."""
+    """Returns False if the script has loaded a checkpoint.
+
+    That has overwritten its settings, so no edit of them can take effect.
+    """
     return all(_is_fresh(optimizer, components.schedulers) for optimizer in components.optimizers)
 
 
 def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
     """Returns False if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
-    has_stepped = any(state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict))
+    has_stepped = any(
+        state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict)
+    )
     is_loaded = has_stepped or instances.making_of(optimizer).is_overwritten
     return not is_loaded and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
 
@@ -193,19 +239,30 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
         groups, defaults = optimizer.param_groups, getattr(optimizer, "defaults", None) or {}
         keys = {key for group in groups for key in group}
         changing = set() if _is_fresh(optimizer, components.schedulers) else keys - (_RATES - {"lr"})
-        if "initial_lr" in keys:  # A scheduler has set the rate of its first step, which may follow from the batch size.
+        # A scheduler has set the rate of its first step, which may follow from the batch size.
+        if "initial_lr" in keys:
             changing |= {"lr", "momentum", "betas"} if "max_momentum" in keys else {"lr"}
         for key in sorted(defaults.keys() - _NO_OPTIMIZER_SETTINGS):
             yield from _setting("optimizer", f"the {key} of {name}", [defaults[key]], key in _RATES)
         for key in sorted(keys - changing - _NO_OPTIMIZER_SETTINGS):
-            yield from _setting("optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES)
+            yield from _setting(
+                "optimizer", f"the {key} in the groups of {name}", [group.get(key) for group in groups], key in _RATES
+            )
         made = instances.making_of(optimizer).groups
         for key in sorted({key for group in made for key in group} - _NO_OPTIMIZER_SETTINGS):
-            yield from _setting("optimizer", f"the first {key} in the groups of {name}", [group.get(key) for group in made], key in _RATES)
+            yield from _setting(
+                "optimizer",
+                f"the first {key} in the groups of {name}",
+                [group.get(key) for group in made],
+                key in _RATES,
+            )
 
 
 def _average_facts(components: Components) -> Iterator[Fact]:
-    """Takes the numbers with the names of the constructor's arguments as settings. After a checkpoint they may be state."""
+    """Takes the numbers with the names of the constructor's arguments as settings.
+
+    After a checkpoint they may be state.
+    """
     if is_fresh(components):
         for name, average in _named(components.averages, "average"):
             values = own_attributes(average)
@@ -217,18 +274,25 @@ def _schedule_facts(schedulers: Sequence[Any]) -> Iterator[Fact]:
     for name, scheduler in _named(schedulers, "scheduler"):
         values = {key.lstrip("_"): value for key, value in getattr(scheduler, "__dict__", {}).items()}
         keys, arguments = values.keys() - _NO_SCHEDULER_SETTINGS, instances.making_of(scheduler).arguments
-        if not type(scheduler).__module__.startswith("torch.optim."):  # Nobody knows which of its attributes are its state.
-            keys &= inspect.signature(type(scheduler).__init__).parameters.keys() if getattr(scheduler, "last_epoch", 0) <= 0 else set()
+        # Nobody knows which of its attributes are its state.
+        if not type(scheduler).__module__.startswith("torch.optim."):
+            keys &= (
+                inspect.signature(type(scheduler).__init__).parameters.keys()
+                if getattr(scheduler, "last_epoch", 0) <= 0
+                else set()
+            )
             arguments = arguments if getattr(scheduler, "last_epoch", 0) <= 0 else {}
         if arguments:  # They say the same as this list of OneCycleLR, in words that the user knows.
             keys.discard("schedule_phases")
         for key in sorted(keys):
             yield from _setting("schedule", f"the {key} of {name}", [values[key]])
-        for function in values.get("lr_lambdas", ())[:1]:  # Transformers keeps the numbers of steps in a functools.partial.
+        # Transformers keeps the numbers of steps in a functools.partial.
+        for function in values.get("lr_lambdas", ())[:1]:
             arguments = arguments | getattr(function, "keywords", {})
         for key in sorted(arguments.keys() - _NO_SCHEDULER_SETTINGS):
             yield from _setting("schedule", f"the argument {key} of {name}", [arguments[key]])
-        with contextlib.suppress(Exception):  # A function of the script may raise anything, for example after its last step.
+        # A function of the script may raise anything, for example after its last step.
+        with contextlib.suppress(Exception):
             functions = [_without_effects(function) for function in values.get("lr_lambdas", ())]
             for step in _PROBED_STEPS if functions else ():
                 factors = [round(float(function(step)), 12) for function in functions]
@@ -244,7 +308,9 @@ def _without_effects(function: Any) -> Any:
     if not isinstance(function, types.FunctionType):
         return copy.copy(function)
     values = [cell.cell_contents for cell in function.__closure__ or ()]
-    cells = tuple(types.CellType(copy.copy(value) if isinstance(value, (list, dict, Iterator)) else value) for value in values)
+    cells = tuple(
+        types.CellType(copy.copy(value) if isinstance(value, (list, dict, Iterator)) else value) for value in values
+    )
     result = types.FunctionType(function.__code__, dict(function.__globals__), None, function.__defaults__, cells)
     result.__kwdefaults__ = function.__kwdefaults__
     return result
@@ -255,31 +321,46 @@ def _without_effects(function: Any) -> Any:
 
 def _software_facts() -> Iterator[Fact]:
     for name in _PACKAGES:
-        if version := getattr(sys.modules.get(name), "__version__", None):  # After a plus sign it names the build, such as cu121.
+        # After a plus sign it names the build, such as cu121.
+        if version := getattr(sys.modules.get(name), "__version__", None):
             yield Fact("versions", f"the version of {name}", str(version).partition("+")[0], is_decisive=False)
     files = _code_files()
     named = {
-        f"the file {samples.shorten(name)}": files[name] for name in sorted(files, key=lambda name: (_is_installed(files[name]), name))
+        f"the file {samples.shorten(name)}": files[name]
+        for name in sorted(files, key=lambda name: (_is_installed(files[name]), name))
     }
     # The script itself comes once more, because people often edit a copy with another name.
-    for name, path in [*list(named.items())[:_MAX_FILES], *(("the script", path) for path in list(files.values())[:1])]:
+    for name, path in [
+        *list(named.items())[:_MAX_FILES],
+        *(("the script", path) for path in list(files.values())[:1]),
+    ]:
         with contextlib.suppress(OSError):
             if path.suffix == ".py" and path.stat().st_size <= _MAX_FILE_BYTES:
                 yield Fact("code", name, "", [_checksum_of_code(path)], is_decisive=not _is_installed(path))
 
 
 def of_arguments() -> Fact:
-    """People also edit a script through its arguments. These may hold a secret, so the fact has only their checksum."""
-    return Fact("code", "the script's list of arguments", "", [zlib.crc32(ascii(sys.argv[1:]).encode())], is_decisive=False)
+    """People also edit a script through its arguments.
+
+    These may hold a secret, so the fact has only their checksum.
+    """
+    return Fact(
+        "code", "the script's list of arguments", "", [zlib.crc32(ascii(sys.argv[1:]).encode())], is_decisive=False
+    )
 
 
 def _is_installed(path: pathlib.Path) -> bool:
-    """Says whether a file is part of an installed package. The folder of an installed script also holds unrelated packages."""
+    """Says whether a file is part of an installed package.
+
+    The folder of an installed script also holds unrelated packages.
+    """
     return not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
 
 
 def _code_files() -> dict[str, pathlib.Path]:
-    """Returns the script, and what it has imported from its own folder, the working folder or `src`, by their paths in that folder."""
+    """Returns the script, and what it has imported from its own folder, the working folder or `src`, by their paths in
+    that folder.
+    """
     main = sys.modules["__main__"]
     if not getattr(main, "__file__", None):
         return {}

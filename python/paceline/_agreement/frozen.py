@@ -1,7 +1,8 @@
 """Describes the frozen tensors, so that the run can tell rounding from other weights.
 
-PiSSA, LoftQ and merged adapters compute frozen weights on the card, so their last bits differ between machines. Each tensor therefore gets
-a projection: a few sums of all its values with random signs. Two projections are about as far apart as their tensors.
+PiSSA, LoftQ and merged adapters compute frozen weights on the card, so their last bits differ between machines. Each
+tensor therefore gets a projection: a few sums of all its values with random signs. Two projections are about as far
+apart as their tensors.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from paceline._agreement.facts import Fact
 from paceline._state.tensors import bit_sums
 
 _SUMS = 16  # Numbers in a projection.
-_WIDTH, _ROWS = 257 * _SUMS, 256  # Shape of the values that one call adds up. A layer's columns do not line up with this width.
+# Shape of the values that one call adds up. A layer's columns do not line up with this width.
+_WIDTH, _ROWS = 257 * _SUMS, 256
 _MAX_FACTS = 2048  # Above this number, tensors of one kind share a fact. Each checkpoint keeps all facts.
 _LEAST_ROUNDING = 2e-3  # Relative error of a float32 tensor that a card has computed with TF32.
 _ROUNDED_BYTES = 0.02  # Share of a quantized tensor's bytes that rounding may move to another level.
@@ -27,8 +29,13 @@ _LARGEST = 1e12  # Limit for values, which keeps their squares finite.
 
 
 def describe(tensors: Iterable[tuple[list[str], torch.Tensor]]) -> list[Fact]:
-    """Returns facts for the result of `FlatModel.frozen_tensors`. It reads each tensor on its own device, about 1M values at a time."""
-    found = [fact for names, tensor in tensors for name in names for fact in _facts_of(f"the frozen tensor {name}", tensor)]
+    """Returns facts for the result of `FlatModel.frozen_tensors`.
+
+    It reads each tensor on its own device, about 1M values at a time.
+    """
+    found = [
+        fact for names, tensor in tensors for name in names for fact in _facts_of(f"the frozen tensor {name}", tensor)
+    ]
     size = math.ceil(len(found) / _MAX_FACTS)
     kinds: dict[str, list[Fact]] = {}
     for fact in sorted(found, key=lambda fact: fact.name):
@@ -39,7 +46,8 @@ def describe(tensors: Iterable[tuple[list[str], torch.Tensor]]) -> list[Fact]:
 def _facts_of(name: str, tensor: torch.Tensor) -> Iterator[Fact]:
     layout = f"{str(tensor.dtype).removeprefix('torch.')} {list(tensor.shape)}"
     values = torch.view_as_real(tensor.data) if tensor.is_complex() else tensor.data
-    if _is_quantized(tensor):  # Each byte stands for a random number, so the squared distance is twice the share of other bytes.
+    # Each byte stands for a random number, so the squared distance is twice the share of other bytes.
+    if _is_quantized(tensor):
         yield _project(name, layout, values.contiguous().view(-1).view(torch.uint8), math.sqrt(2 * _ROUNDED_BYTES))
     elif values.is_floating_point():
         rounding = max(torch.finfo(values.dtype).eps, _LEAST_ROUNDING)
@@ -59,7 +67,10 @@ def _is_quantized(tensor: torch.Tensor) -> bool:
 
 
 def _project(name: str, layout: str, values: torch.Tensor, rounding: float) -> Fact:
-    """The fact's numbers are the norm and the sums. They need no matrix product, which autocast or TF32 would round."""
+    """The fact's numbers are the norm and the sums.
+
+    They need no matrix product, which autocast or TF32 would round.
+    """
     random = numpy.random.RandomState(zlib.crc32(name.encode()))  # Its numbers are the same in all versions of NumPy.
 
     def to_device(array: object) -> torch.Tensor:
@@ -69,7 +80,11 @@ def _project(name: str, layout: str, values: torch.Tensor, rounding: float) -> F
     row_signs = to_device(random.choice([-1, 1], (math.ceil(values.numel() / _WIDTH), 1)))
     columns = to_device(numpy.zeros((2, _WIDTH)))
     for piece, signs in zip(values.reshape(-1).split(_ROWS * _WIDTH), row_signs.split(_ROWS)):
-        piece = piece.float().nan_to_num(_LARGEST).clamp_(-_LARGEST, _LARGEST) if piece.is_floating_point() else levels[piece.int()]
+        piece = (
+            piece.float().nan_to_num(_LARGEST).clamp_(-_LARGEST, _LARGEST)
+            if piece.is_floating_point()
+            else levels[piece.int()]
+        )
         rows = torch.nn.functional.pad(piece, (0, -len(piece) % _WIDTH)).view(-1, _WIDTH)
         columns[0] += rows.mul_(signs).sum(0)
         columns[1] += rows.square_().sum(0)
@@ -86,4 +101,6 @@ def _merge(facts: list[Fact]) -> Fact:
         return facts[0]
     norms, *sums = zip(*(fact.numbers for fact in facts))
     numbers = [math.sqrt(math.fsum(norm * norm for norm in norms)), *map(math.fsum, sums)]
-    return dataclasses.replace(facts[0], name=f"{facts[0].name} (or one of the next {len(facts) - 1} of its shape)", numbers=numbers)
+    return dataclasses.replace(
+        facts[0], name=f"{facts[0].name} (or one of the next {len(facts) - 1} of its shape)", numbers=numbers
+    )

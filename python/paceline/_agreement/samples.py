@@ -1,4 +1,5 @@
-"""Reads a few samples of a data set, and describes them so that two machines with the same data give the same description.
+"""Reads a few samples of a data set, and describes them so that two machines with the same data give the same
+description.
 
 The description travels to the leader. So it has only checksums, and a few projections of each long array.
 """
@@ -39,10 +40,12 @@ _FOLDERS = re.compile(r"(?<![\w.~-])[\w.~-]*/(?:[\w.~@+ -]*/)*")
 
 
 class Content(NamedTuple):
-    """Describes one part of a sample, with the fields of `protocol::Fact`. Its value is empty, because a refusal would show that.
+    """Describes one part of a sample, with the fields of `protocol::Fact`.
 
-    `numbers` are rounded, so two random floats get the same ones in about one case of fifty. `unrounded` tells such reads apart.
-    It never leaves this machine.
+    Its value is empty, because a refusal would show that.
+
+    `numbers` are rounded, so two random floats get the same ones in about one case of fifty. `unrounded` tells such
+    reads apart. It never leaves this machine.
     """
 
     value: str
@@ -71,7 +74,9 @@ def describe(sample: object) -> dict[str, Content]:
 
 
 def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
-    """Describes the parts of some samples, by names such as "sample 7['label']". All random generators stay as they are.
+    """Describes the parts of some samples, by names such as "sample 7['label']".
+
+    All random generators stay as they are.
 
     It leaves out parts that change from read to read, and samples that are too slow or cannot be read.
     It has the name AUGMENTED if the samples are random, and UNSEEDED if no known generator decides them.
@@ -81,10 +86,19 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
         reads.setdefault(index, []).append(parts)
     repeated = {index: readings for index, readings in reads.items() if len(readings) > 1}
     random = {
-        key for readings in repeated.values() for parts in readings for key in parts if any(parts[key] != one.get(key) for one in readings)
+        key
+        for readings in repeated.values()
+        for parts in readings
+        for key in parts
+        if any(parts[key] != one.get(key) for one in readings)
     }
     random |= {AUGMENTED for readings in reads.values() if AUGMENTED in readings[-1]}
-    found = {f"sample {index}{key}": part for index, readings in repeated.items() for key, part in readings[0].items() if key not in random}
+    found = {
+        f"sample {index}{key}": part
+        for index, readings in repeated.items()
+        for key, part in readings[0].items()
+        if key not in random
+    }
     found |= {UNSEEDED: _IS_RANDOM[AUGMENTED]} if random - {AUGMENTED} else {}
     return found | _IS_RANDOM if random else found
 
@@ -95,7 +109,9 @@ def _read(dataset: Any, collate: Callable[[Any], object] = list) -> Iterator[tup
     # The script meets an error of its data set soon enough, and its sampler may use other keys than numbers.
     with contextlib.suppress(Exception), generators.preserved(), torch.random.fork_rng(devices):
         length = len(dataset)
-        for index in dict.fromkeys([0, length - 1, *(int(length * (number * 0.618034 % 1)) for number in range(1, _SAMPLES - 1))]):
+        for index in dict.fromkeys(
+            [0, length - 1, *(int(length * (number * 0.618034 % 1)) for number in range(1, _SAMPLES - 1))]
+        ):
             for number in range(1, _READS + 1):
                 if time.monotonic() > deadline:
                     return
@@ -156,7 +172,8 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
     elif isinstance(value, torch.Tensor):
         if value.layout is torch.strided:
             yield from _describe(key, (value.float() if value.is_floating_point() else value).detach().cpu().numpy())
-    elif isinstance(value, (numbers.Real, list)) or hasattr(value, "__array_interface__"):  # An image of Pillow has that.
+    elif isinstance(value, (numbers.Real, list)) or hasattr(value, "__array_interface__"):
+        # An image of Pillow has that.
         if (array := numpy.asarray(value)).dtype.kind in "biuf":
             yield key, _describe_array(array)
 
@@ -170,10 +187,12 @@ def _describe_array(array: Any) -> Content:
         return _checksum(array.astype("<i8").tobytes())
     values = array.flat[:: array.size // _MAX_NUMBERS + 1].astype(float)
     values = numpy.nan_to_num(values, posinf=0, neginf=0).clip(-1e100, 1e100)
-    if count := min(8, len(values) // _PER_PROJECTION):  # Projections in scattered directions keep the distance of two arrays.
+    # Projections in scattered directions keep the distance of two arrays.
+    if count := min(8, len(values) // _PER_PROJECTION):
         values = numpy.cos(numpy.outer(numpy.arange(1, count + 1), numpy.arange(len(values)) ** 2)) @ values
         return Content("", values.tolist(), 0.01 if array.size < _LARGE else 0.1)
-    # Two processors may differ in the last bits, so this rounds to 2 % of the largest number. Pi keeps round numbers off the edges.
+    # Two processors may differ in the last bits, so this rounds to 2 % of the largest number. Pi keeps round numbers
+    # off the edges.
     step = float(f"{abs(values).max(initial=1e-6) * numpy.pi / 50:.0e}")
     rounded = (values * numpy.pi / step).round().astype(int).tolist()
     return _checksum(repr((step, rounded)).encode())._replace(unrounded=values.tobytes())

@@ -1,4 +1,7 @@
-"""Chooses advice that fits the program. A script that leaves its objects to a framework has no call of `paceline.prepare` to change."""
+"""Chooses advice that fits the program.
+
+A script that leaves its objects to a framework has no call of `paceline.prepare` to change.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,10 @@ def leave_servers() -> str:
 
 
 def shared_accumulation() -> str | None:
-    """Says how a script accumulates gradients so that each worker can take some whole batches. A script for Fabric cannot."""
+    """Says how a script accumulates gradients so that each worker can take some whole batches.
+
+    A script for Fabric cannot.
+    """
     return {
         "script": "give paceline.prepare() gradient_accumulation_steps=N and depends_on_iteration_count=False, "
         "and step under `if paceline.should_step():`",

@@ -1,7 +1,7 @@
 """The interface between a `Session` and the run. `_engines/lockstep.py` and `_engines/policy.py` implement it.
 
-In each step the session gets an `Assignment` from `Backend.next`, averages its gradient through the assignment's `Exchange`, and calls
-`Backend.end_step`. python/README.md explains the terms, such as window, void and pinned.
+In each step the session gets an `Assignment` from `Backend.next`, averages its gradient through the assignment's
+`Exchange`, and calls `Backend.end_step`. python/README.md explains the terms, such as window, void and pinned.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ class Enrollment:
     checked_batch: int = 0
     phase: Phase = Phase()
     auditing: Auditing = Auditing()
-    batching: dict[str, Any] | None = None  # Result of `Batching.to_json`, and the number of the training that it is for.
+    # Result of `Batching.to_json`, and the number of the training that it is for.
+    batching: dict[str, Any] | None = None
     reads_ahead: int = 0  # Windows that the loader reads ahead.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
     weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
@@ -66,7 +67,8 @@ class Enrollment:
 class Part(NamedTuple):
     """The positions from `begin` to `end` in the window of a step. A whole window has 0 to `Enrollment.units`.
 
-    For example, if a step has one batch of 32 samples and 32 units, `Part(7, 0, 20)` is the first 20 samples of step 7.
+    For example, if a step has one batch of 32 samples and 32 units, `Part(7, 0, 20)` is the first 20 samples of step
+    7.
     """
 
     step: int
@@ -180,7 +182,10 @@ class Rerouted(Exception):
 
 
 class DecisionsArrived(Exception):
-    """The main worker's decisions have interrupted `Backend.next` or `await_next_training`. The caller asks again later."""
+    """The main worker's decisions have interrupted `Backend.next` or `await_next_training`.
+
+    The caller asks again later.
+    """
 
 
 class Exchange(Protocol):
@@ -188,7 +193,9 @@ class Exchange(Protocol):
 
     @property
     def vector(self) -> torch.Tensor:
-        """float32 [tensors + 1 + model]: a 1 for each tensor that has values, the loss, and then the layout of `FlatModel`."""
+        """float32 [tensors + 1 + model]: a 1 for each tensor that has values, the loss, and then the layout of
+        `FlatModel`.
+        """
 
     def count_overhead(self, seconds: float) -> None:
         """Records time that the open step has spent on work that the script alone would not do, such as copies."""
@@ -197,16 +204,23 @@ class Exchange(Protocol):
         """Sets the vote of the open exchange, before its vector is complete."""
 
     def tally(self) -> Tally:
-        """Returns the tally that came with the last mean. All workers get the same, also without weight or in a replay."""
+        """Returns the tally that came with the last mean.
+
+        All workers get the same, also without weight or in a replay.
+        """
 
     def ready(self, offset: int, weight: float) -> None:
         """Allows the run to send the vector from `offset` to its end.
 
-        A backward pass fills the vector from its end, so each call has a lower offset. The offset 0 completes the vector.
+        A backward pass fills the vector from its end, so each call has a lower offset. The offset 0 completes the
+        vector.
         """
 
     def await_mean(self) -> float | None:
-        """Waits until the vector holds the weighted mean. Returns the sum of the weights, or None if the step is void."""
+        """Waits until the vector holds the weighted mean.
+
+        Returns the sum of the weights, or None if the step is void.
+        """
 
 
 @dataclasses.dataclass(frozen=True)
@@ -218,18 +232,22 @@ class Assignment:
     parts: Sequence[Part]
     is_extra: bool = False  # Whether it trains samples that a lost worker has left. The step count stays.
     exchange: Exchange | None = None  # None unless the step averages gradients.
-    is_replay: bool = False  # Whether the others have made the step already. It has no parts then, and gets their means.
-    screen: Callable[[float], object] | None = None  # Check of a gradient's norm. It says whether the script may apply the gradient.
+    # Whether the others have made the step already. It has no parts then, and gets their means.
+    is_replay: bool = False
+    # Check of a gradient's norm. It says whether the script may apply the gradient.
+    screen: Callable[[float], object] | None = None
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
-    # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the `FlatView` that takes the gradient.
+    # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the `FlatView` that takes
+    # the gradient.
     collective: Callable[[], tuple[Exchange, Any] | None] | None = None
     flat: Any = None  # A `FlatView` of the exchange's vector that saves copies, if the step allows one.
-    is_compared: bool = False  # Whether the norm for `screen` is only compared with those of the other workers, after the step.
+    # Whether the norm for `screen` is only compared with those of the other workers, after the step.
+    is_compared: bool = False
     audit: Audit = Audit()
-    # Only the parameter server sets the next two fields. Its servers apply the gradient, so the script's optimizer must not.
-    # `on_gradient` gets the index of each tensor that the window's last backward pass completes. `push` gets the weight of the final
-    # gradient, and waits for the new parameters.
+    # Only the parameter server sets the next two fields. Its servers apply the gradient, so the script's optimizer
+    # must not. `on_gradient` gets the index of each tensor that the window's last backward pass completes. `push` gets
+    # the weight of the final gradient, and waits for the new parameters.
     on_gradient: Callable[[int], None] | None = None
     push: Callable[[float], None] | None = None
 
@@ -262,7 +280,8 @@ class Effect(enum.IntEnum):
     MULTIPLE = 3  # A part must be a multiple of `number` positions. The run shows the text once.
     NO_MERGES = 4  # Merges would harm the script. The text is the difference that they make.
     UNCHECKED = 5  # The result may differ from that of the script alone, and no check can tell.
-    SLICED = 6  # The worker has trained less than one of the script's batches at once. `number` is the `AuditResult` of that step.
+    # The worker has trained less than one of the script's batches at once. `number` is the `AuditResult` of that step.
+    SLICED = 6
     EACH_BATCH = 7  # The script needs `PartRule.exchanges_each_batch`.
     NO_SERVERS = 8  # The parameter server cannot run the script. The text says why, and what helps.
     MIN_PART = 9  # A part must have at least `number` positions.
@@ -277,14 +296,21 @@ class _CommonBackend(Protocol):
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         """Waits for the next step of the script's epoch, which ends before the step `until`.
 
-        The script validates or saves before `sync_step`, unless that is 0. A replica that has reached it gets COMPLETE.
+        The script validates or saves before `sync_step`, unless that is 0. A replica that has reached it gets
+        COMPLETE.
         """
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
-        """Yields the likely steps that follow, for a loader that reads ahead. It does not wait. A wrong guess only costs time."""
+        """Yields the likely steps that follow, for a loader that reads ahead.
+
+        It does not wait. A wrong guess only costs time.
+        """
 
     def end_step(self, sample: Sequence[float]) -> None:
-        """Commits the open step. `sample` is empty, or has a few weights that the run compares to detect drift between replicas."""
+        """Commits the open step.
+
+        `sample` is empty, or has a few weights that the run compares to detect drift between replicas.
+        """
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         """Tells the run a finding about the script. The run keeps the first text of each effect and kind."""
@@ -296,9 +322,12 @@ class _CommonBackend(Protocol):
         """Makes the worker leave the run after its step. A signal handler calls this."""
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
-        """Leaves the run after the script has ended. It first answers requests for as long as the run needs the replica.
+        """Leaves the run after the script has ended.
 
-        `is_sound` says that the replica is still as the last step has left it, so the run may save it or copy it to other workers.
+        It first answers requests for as long as the run needs the replica.
+
+        `is_sound` says that the replica is still as the last step has left it, so the run may save it or copy it to
+        other workers.
         """
 
     def abandon(self) -> None:
@@ -306,13 +335,19 @@ class _CommonBackend(Protocol):
 
 
 class ServerBackend(_CommonBackend, Protocol):
-    """Servers hold one fixed model. The workers get only its weights, so they derive the order of the data from the run's seed."""
+    """Servers hold one fixed model.
+
+    The workers get only its weights, so they derive the order of the data from the run's seed.
+    """
 
     replicates: Literal[False]
 
 
 class ReplicaBackend(_CommonBackend, Protocol):
-    """The run copies a whole replica to a worker before that worker trains. Only such a run has exchanges, audits and phases."""
+    """The run copies a whole replica to a worker before that worker trains.
+
+    Only such a run has exchanges, audits and phases.
+    """
 
     replicates: Literal[True]
 
@@ -320,7 +355,8 @@ class ReplicaBackend(_CommonBackend, Protocol):
         """Ends a void step that is not pinned. The replica is as it was before, and the run assigns the step again."""
 
     def pin_step(self) -> None:
-        """Tells the run that the open step cannot be undone, for example because an optimizer is about to change the weights.
+        """Tells the run that the open step cannot be undone, for example because an optimizer is about to change the
+        weights.
 
         Only a step with an exchange needs this call. All workers must make it before the same exchange.
         """
@@ -335,19 +371,27 @@ class ReplicaBackend(_CommonBackend, Protocol):
         """Tells the run the relative cost of each `Enrollment.grain` positions, for full steps from this one on."""
 
     def send_evaluation(self, message: object) -> None:
-        """Sends a tree for `state.pack` from the main worker to the other workers of exact steps, or back. It may get lost."""
+        """Sends a tree for `state.pack` from the main worker to the other workers of exact steps, or back.
+
+        It may get lost.
+        """
 
     def take_evaluations(self) -> list[Any]:
         """Returns the messages of `send_evaluation` that have arrived. It does not wait."""
 
     def count_saved(self, seconds: float) -> None:
-        """Records time that other workers have saved this script outside the steps, for example by sharing an evaluation."""
+        """Records time that other workers have saved this script outside the steps, for example by sharing an
+        evaluation.
+        """
 
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""
 
     def begin_phase(self, enrollment: Enrollment, replica: Any) -> None:
-        """Enrolls anew with this `Replica`, between two steps. All views of the old `Exchange.vector` become invalid."""
+        """Enrolls anew with this `Replica`, between two steps.
+
+        All views of the old `Exchange.vector` become invalid.
+        """
 
     def await_next_training(self) -> None:
         """Waits after a training, until the main script begins another one or this worker becomes the main one."""

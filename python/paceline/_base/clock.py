@@ -14,7 +14,8 @@ from paceline._base.contention import Contention
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# Least seconds between two reads of the kernel's counter. The clock switches a hundred times in a step, mostly in quick succession.
+# Least seconds between two reads of the kernel's counter. The clock switches a hundred times in a step, mostly in
+# quick succession.
 _LEAST_INTERVAL = 0.001
 
 
@@ -28,11 +29,15 @@ class ScriptClock:
         self.contention: Contention | None = None
         self._began = self._since
         self.total = 0.0  # All seconds of the script, up to the last switch.
-        self._waited = self._waited_before = 0.0  # Seconds without a core: within `_seconds`, and in total at `_since`.
+        # Seconds without a core: within `_seconds`, and in total at `_since`.
+        self._waited = self._waited_before = 0.0
         self._asked_at = -math.inf  # Time of the last read of the kernel's counter.
 
     def begin_training(self, agent: int) -> None:
-        """The script asks for its first batch, on the thread that trains. `agent` is a process id, or 0 without a run."""
+        """The script asks for its first batch, on the thread that trains.
+
+        `agent` is a process id, or 0 without a run.
+        """
         self._began = self._now()
         if agent and not self.contention:
             with contextlib.suppress(OSError):

@@ -15,8 +15,9 @@ _WAIT_OVER_SCAN = 200  # A scan takes some milliseconds on the script's thread, 
 class Contention:
     """Linux counts how long the calling thread waits for a core, but not for whom.
 
-    Other programs and the script's own children would also delay the script alone. So the run takes only the share of the wait that
-    the `agent` and its other descendants have of the load on these cores. The constructor raises OSError if the kernel has no counters.
+    Other programs and the script's own children would also delay the script alone. So the run takes only the share of
+    the wait that the `agent` and its other descendants have of the load on these cores. The constructor raises OSError
+    if the kernel has no counters.
     """
 
     def __init__(self, agent: int, proc: pathlib.Path = pathlib.Path("/proc")) -> None:

@@ -1,4 +1,6 @@
-"""A failing GPU raises an exception, and leaves its process alive. This module turns that exception into the loss of a worker.
+"""A failing GPU raises an exception, and leaves its process alive.
+
+This module turns that exception into the loss of a worker.
 
 A script's broken kernel raises the same errors. The run tells the two apart (paceline/cluster/device_failures.h).
 """
@@ -13,7 +15,9 @@ import sys
 from paceline._base import environment, process
 
 # PyTorch before 2.8 has no AcceleratorError, and the libraries raise a plain RuntimeError in all versions.
-_OF_DEVICE = re.compile(r"\b(CUDA( driver| runtime| unknown)?|HIP|ECC|cuDNN|cuFFT|cusolver) error|Triton Error \[", re.IGNORECASE)
+_OF_DEVICE = re.compile(
+    r"\b(CUDA( driver| runtime| unknown)?|HIP|ECC|cuDNN|cuFFT|cusolver) error|Triton Error \[", re.IGNORECASE
+)
 # A bare "device-side assert" would match PyTorch's advice below each CUDA error.
 _OF_SCRIPT = re.compile(
     "device-side assert triggered|out of memory|_ALLOC(ATION)?_FAILED"
@@ -24,7 +28,8 @@ _OF_SCRIPT = re.compile(
 def find(error: BaseException | None) -> str:
     """Returns the first line of the device's error that has led to this exception, or an empty text.
 
-    A device-side assert, a refused argument and a lack of memory are no errors of the device, and neither is what follows from them.
+    A device-side assert, a refused argument and a lack of memory are no errors of the device, and neither is what
+    follows from them.
     """
     found = ""
     for _ in range(16):  # Causes can form a circle.
@@ -38,16 +43,24 @@ def find(error: BaseException | None) -> str:
 
 
 def install(settings: environment.Settings) -> None:
-    """Covers the time before the first step, as in `model.cuda()`. Later the session knows the samples, and comes first."""
+    """Covers the time before the first step, as in `model.cuda()`.
+
+    Later the session knows the samples, and comes first.
+    """
     if settings.to_agent >= 0:
         to_agent = os.dup(settings.to_agent)  # A worker that fails to start closes its own descriptor.
         process.at_exit(lambda error: exit_after(error, to_agent))
 
 
-def exit_after(error: BaseException | None, to_agent: int, training: int = 0, part: tuple[int, int, int] = (0, 0, 0)) -> None:
-    """Tells the agent and ends the process, if the device has caused `error`. `part` is the `Part` that the script was training.
+def exit_after(
+    error: BaseException | None, to_agent: int, training: int = 0, part: tuple[int, int, int] = (0, 0, 0)
+) -> None:
+    """Tells the agent and ends the process, if the device has caused `error`.
 
-    The process does not clean up. The run must not take a replica from a broken device, and each call to that device may hang.
+    `part` is the `Part` that the script was training.
+
+    The process does not clean up. The run must not take a replica from a broken device, and each call to that device
+    may hang.
     """
     if to_agent < 0 or not (text := find(error)):
         return

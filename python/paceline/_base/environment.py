@@ -34,10 +34,12 @@ C_TYPES: dict[str, type | None] = {
 
 LONGEST_NAME = 64  # Characters of a machine's name that a run keeps.
 
-# Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started it.
+# Ray or a notebook may run in a job of a scheduler. `paceline run` would then believe that the scheduler has started
+# it.
 _SCHEDULER_VARIABLES = {"TORCHELASTIC_RUN_ID", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"}
 _SCHEDULER_VARIABLES |= {"SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_JOB_NUM_NODES"}
-_RANK_VARIABLES = {"RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}  # They are the user's unless the first two are both set.
+# They are the user's unless the first two are both set.
+_RANK_VARIABLES = {"RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -54,7 +56,8 @@ class Settings:
     locals: int = 1  # Number of workers on its machine.
     split_batches: str = "auto"
     exact: bool = False
-    takes_paths: bool = True  # False on the first machine under `--trust owner`, where no other machine may name a file.
+    # False on the first machine under `--trust owner`, where no other machine may name a file.
+    takes_paths: bool = True
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
     code: str = ""
     accept_difference: str = ""  # Topics, separated by commas.
@@ -85,7 +88,10 @@ class Settings:
 
     @property
     def withheld_topics(self) -> list[str]:
-        """Topics in which this worker states no facts. The first machine states all, because a resume is compared with them."""
+        """Topics in which this worker states no facts.
+
+        The first machine states all, because a resume is compared with them.
+        """
         return self.accepted_topics if self.is_remote else []
 
     @property
@@ -121,7 +127,8 @@ def _pipe(descriptor: int, path: str, mode: int) -> int:
         return os.open(path, mode)
     except OSError as error:
         raise Unavailable(
-            f"the program that has started Python has closed the pipes to `paceline run`, and {path} cannot be opened: {error.strerror}",
+            "the program that has started Python has closed the pipes to `paceline run`, "
+            f"and {path} cannot be opened: {error.strerror}",
             "put that program first, and `paceline run` after it",
         ) from None
 
@@ -147,7 +154,10 @@ def follow_main_worker() -> None:
 def program() -> str:
     """Returns the path of the program `paceline` that belongs to this package, in a wheel or in a build tree."""
     package = pathlib.Path(__file__).parents[1]
-    path = shutil.which("paceline", path=os.pathsep.join(map(str, [package / "bin", package.parent.parent / "bin", *os.get_exec_path()])))
+    path = shutil.which(
+        "paceline",
+        path=os.pathsep.join(map(str, [package / "bin", package.parent.parent / "bin", *os.get_exec_path()])),
+    )
     if path is None:
         raise NotFound(f"the package in {package} has no program `paceline`", "install Paceline's wheel")
     return path

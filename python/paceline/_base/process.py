@@ -32,7 +32,10 @@ class _Signals:
             signal.set_wakeup_fd(other)
 
     def forward_sigterm(self) -> bool:
-        """Returns False if the script has no handler. It sends no second signal, because many handlers then end without saving."""
+        """Returns False if the script has no handler.
+
+        It sends no second signal, because many handlers then end without saving.
+        """
         handler = signal.getsignal(signal.SIGTERM)
         if not callable(handler) or handler is self._own_handler:
             return False
@@ -54,11 +57,17 @@ class _Interrupted(SystemExit, KeyboardInterrupt):
 
 
 class Preempted(SystemExit):
-    """The run has ended, and the script's own handler for SIGTERM has returned. It may have set a flag for the script's loop."""
+    """The run has ended, and the script's own handler for SIGTERM has returned.
+
+    It may have set a flag for the script's loop.
+    """
 
 
 class _FailingExit(SystemExit):
-    """An exit with a code other than 0. It counts only once the interpreter itself reads the code, because the script may catch it."""
+    """An exit with a code other than 0.
+
+    It counts only once the interpreter itself reads the code, because the script may catch it.
+    """
 
     cause: BaseException | None = None  # Exception that the script was handling at such an exit, or the exit itself.
 
@@ -69,7 +78,10 @@ class _FailingExit(SystemExit):
 
 
 def watch_exit_code() -> None:
-    """Lets `watch` see a failure that ends in `sys.exit`. Only the agent sees other exits, once the process has ended."""
+    """Lets `watch` see a failure that ends in `sys.exit`.
+
+    Only the agent sees other exits, once the process has ended.
+    """
 
     def exit_with(usual: Callable[[object], None], code: object = None) -> None:
         if code not in (None, 0) and threading.current_thread() is threading.main_thread():
@@ -80,13 +92,19 @@ def watch_exit_code() -> None:
 
 
 def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
-    """Logs why the run has ended for this worker, and returns the exception that ends the script. `ask` is the library's `ending`."""
+    """Logs why the run has ended for this worker, and returns the exception that ends the script.
+
+    `ask` is the library's `ending`.
+    """
     why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
     if code := ask(why, len(why), run_code):
         of_run = "the run has stopped" if run_code.value in (_INTERRUPTED, _TERMINATED) else "the run has ended"
         what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else of_run
-        logger.warning("paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", why.value.decode(errors="replace")))
-    if run_code.value == _TERMINATED and is_main:  # With the exit code 0, the script would seem to have reached its end.
+        logger.warning(
+            "paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", why.value.decode(errors="replace"))
+        )
+    # With the exit code 0, the script would seem to have reached its end.
+    if run_code.value == _TERMINATED and is_main:
         return Preempted(_TERMINATED) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
     return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and is_main else SystemExit(code)
 
@@ -98,13 +116,16 @@ def at_exit(finish: Callable[[BaseException | None], None]) -> None:
     def on_exit() -> None:
         if os.getpid() == process:
             with contextlib.suppress(SystemExit, KeyboardInterrupt):
-                finish(_FailingExit.cause or getattr(sys, "last_value", None))  # Python sets it when it prints a traceback.
+                # Python sets it when it prints a traceback.
+                finish(_FailingExit.cause or getattr(sys, "last_value", None))
 
     atexit.register(on_exit)
 
 
 def watch(drain: Callable[[], None], finish: Callable[[BaseException | None], None]) -> None:
-    """Calls `finish` at exit with the script's error, if any, and `drain` on SIGTERM and SIGUSR1 unless the script handles them."""
+    """Calls `finish` at exit with the script's error, if any, and `drain` on SIGTERM and SIGUSR1 unless the script
+    handles them.
+    """
     global _signals
     process = os.getpid()  # A loader's forked processes inherit the handlers.
 

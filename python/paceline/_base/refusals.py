@@ -1,4 +1,7 @@
-"""A refusal is an error of this package that ends a worker's script. The worker's host shows it once, without a traceback."""
+"""A refusal is an error of this package that ends a worker's script.
+
+The worker's host shows it once, without a traceback.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,8 @@ from paceline.errors import Error, InvalidArgument
 def install(settings: environment.Settings) -> None:
     if settings.to_agent < 0:
         return
-    process, to_agent = os.getpid(), os.dup(settings.to_agent)  # A worker that fails to start closes its own descriptor.
+    # A worker that fails to start closes its own descriptor.
+    process, to_agent = os.getpid(), os.dup(settings.to_agent)
 
     def show(usual: Callable[..., None], kind: type, error: BaseException, trace: TracebackType | None) -> None:
         if not isinstance(error, Error) or os.getpid() != process:
@@ -31,7 +35,9 @@ def install(settings: environment.Settings) -> None:
 
 
 def refuse_sharding(name: str, fix: str = "train the plain model without it") -> NoReturn:
-    raise InvalidArgument(f"Paceline does not work with {name}, because each worker needs the whole model and its optimizer", fix)
+    raise InvalidArgument(
+        f"Paceline does not work with {name}, because each worker needs the whole model and its optimizer", fix
+    )
 
 
 def _place_in_script(trace: TracebackType | None) -> str:

@@ -1,7 +1,10 @@
-"""Each worker notes the files that its script saves. `paceline/launch/script_files.h` reads these notes when the run has ended.
+"""Each worker notes the files that its script saves.
+
+`paceline/launch/script_files.h` reads these notes when the run has ended.
 
 The host then names the main worker's files, and renames the other files that a user could mistake for the result.
-A note has four fields, with zero bytes between them: the path, the kind, the worker's rank, and the time of the write in nanoseconds.
+A note has four fields, with zero bytes between them: the path, the kind, the worker's rank, and the time of the write
+in nanoseconds.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The main worker lists the folders into which its script saves, so that a launcher can bring those files home.
 
-It lists folders, because a script renames what it has saved, and writes more files of its model beside it. A folder's results are its
-regular files that have changed since the machine entered the run, except for hidden ones. Other programs write into /tmp and
-the home folder too, so there it lists the file itself.
+It lists folders, because a script renames what it has saved, and writes more files of its model beside it. A folder's
+results are its regular files that have changed since the machine entered the run, except for hidden ones. Other
+programs write into /tmp and the home folder too, so there it lists the file itself.
 """
 
 from __future__ import annotations
@@ -80,4 +80,6 @@ def _note(run: Path, folder: str) -> None:
             listing.write(os.fsencode(folder) + b"\0")
     except OSError as error:
         machine = environment.machine_name()
-        logger.warning("paceline: the files in %s stay on %s, because the run cannot list them: %s", folder, machine, error)
+        logger.warning(
+            "paceline: the files in %s stay on %s, because the run cannot list them: %s", folder, machine, error
+        )

@@ -1,7 +1,7 @@
 """`paceline.save`.
 
-Only the main worker writes a file. The other workers of its machine wait until the main worker has saved, or has gone past that point
-without saving.
+Only the main worker writes a file. The other workers of its machine wait until the main worker has saved, or has gone
+past that point without saving.
 
 Another worker never replaces a file, because it cannot know whether the main worker wants to keep that one.
 """
@@ -32,7 +32,8 @@ AFTER_LOOP = 2**62  # Step of a script that has ended an epoch's loop.
 
 _DEADLINE = 600.0  # in seconds
 _POLL = 0.005  # in seconds
-# Seconds after which a waiting main worker must be waiting for this worker, or sitting out. After a loop it may be getting the model.
+# Seconds after which a waiting main worker must be waiting for this worker, or sitting out. After a loop it may be
+# getting the model.
 _PATIENCE_IN_LOOP, _PATIENCE_AFTER_LOOP = 1.0, 10.0
 _ELSEWHERE = -1
 _SLOTS = 509  # Paths that share a slot cost only a longer wait.
@@ -54,7 +55,9 @@ class Moment(NamedTuple):
 @contextlib.contextmanager
 def draft(path: str | pathlib.Path) -> Iterator[str]:
     """Yields a free name on the path's disk. No other user can open a file of that name, or put a link there."""
-    with tempfile.TemporaryDirectory(".part", ".paceline-", os.path.dirname(path) or ".", ignore_cleanup_errors=True) as folder:
+    with tempfile.TemporaryDirectory(
+        ".part", ".paceline-", os.path.dirname(path) or ".", ignore_cleanup_errors=True
+    ) as folder:
         yield os.path.join(folder, os.path.basename(path))  # `torch.save` writes the name into the file.
 
 
@@ -113,7 +116,10 @@ def locked(path: pathlib.Path, seconds: float) -> Iterator[None]:
 
 
 def preparing_data() -> contextlib.AbstractContextManager[None]:
-    """The workers of a machine run the block one after another. The first one downloads or builds files, and the others find them."""
+    """The workers of a machine run the block one after another.
+
+    The first one downloads or builds files, and the others find them.
+    """
     assert environment.settings
     return locked(pathlib.Path(environment.settings.folder_now(), "data.lock"), _DEADLINE)
 
@@ -122,8 +128,9 @@ def preparing_data() -> contextlib.AbstractContextManager[None]:
 class Board:
     """Shared memory, in which the main worker shows where it is and what it has saved. It never waits there.
 
-    Each machine has a board. The words are the main worker's process id, its moment, a count of its waits, and a stamp of the last save
-    for each slot. The id is 0 until a main worker has been here, and _ELSEWHERE once it has been replaced.
+    Each machine has a board. The words are the main worker's process id, its moment, a count of its waits, and a stamp
+    of the last save for each slot. The id is 0 until a main worker has been here, and _ELSEWHERE once it has been
+    replaced.
     """
 
     words: memoryview
@@ -132,13 +139,16 @@ class Board:
     sleep: Callable[[float], object] = time.sleep
     expects_main: bool = True  # Whether the first main worker starts on this machine.
     _saves: tuple[Moment | None, dict[str, int]] = (None, {})  # Number of saves of each path at this moment.
-    predecessor: Moment | None = None  # Last moment of the main process that this one has replaced, if that one had begun to train.
+    # Last moment of the main process that this one has replaced, if that one had begun to train.
+    predecessor: Moment | None = None
 
     BYTES = 8 * (4 + _SLOTS)
 
     def __post_init__(self) -> None:
         if self.is_main:
-            self.predecessor = Moment(self.words[1], self.words[2]) if self.words[0] > 0 and self.words[1] >= 0 else None
+            self.predecessor = (
+                Moment(self.words[1], self.words[2]) if self.words[0] > 0 and self.words[1] >= 0 else None
+            )
             self.words.cast("B")[:] = bytes(self.BYTES)
             self.show(Moment(-1, AFTER_LOOP))
             self.words[0] = os.getpid()
@@ -162,7 +172,10 @@ class Board:
             self.__post_init__()
 
     def show(self, moment: Moment) -> None:
-        """Publishes the script's position. The script makes no more saves for earlier positions, so nobody needs to wait for them."""
+        """Publishes the script's position.
+
+        The script makes no more saves for earlier positions, so nobody needs to wait for them.
+        """
         if self.is_main:
             self.words[2] = -1  # A reader must not see the new epoch with the old step.
             self.words[1] = moment.epoch
@@ -176,8 +189,8 @@ class Board:
     def save(self, obj: object, path: pathlib.Path, moment: Moment, is_behind: bool = False) -> None:
         """Afterwards the file has what the main worker has saved there up to this moment.
 
-        If there is no file, this worker writes one, unless it `is_behind` the run. Then its model is not that of this moment.
-        On another machine than the main worker's it does nothing.
+        If there is no file, this worker writes one, unless it `is_behind` the run. Then its model is not that of this
+        moment. On another machine than the main worker's it does nothing.
         """
         if self.words[0] == _ELSEWHERE or not (self.words[0] or self.expects_main):
             return
@@ -203,7 +216,9 @@ class Board:
         counts = self._saves[1] if self._saves[0] == moment else {}
         counts[name] = counts.get(name, 0) + 1
         self._saves = moment, counts
-        return 4 + zlib.crc32(os.fsencode(name)) % _SLOTS, (zlib.crc32(repr((name, *moment)).encode()) << 24) + counts[name]
+        return 4 + zlib.crc32(os.fsencode(name)) % _SLOTS, (zlib.crc32(repr((name, *moment)).encode()) << 24) + counts[
+            name
+        ]
 
     def show_save(self, stamp: tuple[int, int]) -> None:
         self.words[stamp[0]] = stamp[1]
@@ -212,7 +227,11 @@ class Board:
         """Waits until the main worker has made this save, or has gone past this point."""
         slot, word = stamp
         if not self.is_main and not self._await_main(moment, lambda: word <= self.words[slot] <= word | 0xFFFFFF):
-            logger.warning("paceline: the main worker has not saved %s within %.0f s, so the file may be an older one", name, _DEADLINE)
+            logger.warning(
+                "paceline: the main worker has not saved %s within %.0f s, so the file may be an older one",
+                name,
+                _DEADLINE,
+            )
 
     def _await_main(self, moment: Moment, is_saved: Callable[[], bool]) -> bool:
         """Returns False at the deadline."""
@@ -254,7 +273,10 @@ def board() -> Board | None:
 
 
 def local_board() -> Board | None:
-    """Returns a second board for a further machine with several workers. Its first worker has the part of the main worker there."""
+    """Returns a second board for a further machine with several workers.
+
+    Its first worker has the part of the main worker there.
+    """
     settings = environment.settings
     return _open_local_board(settings) if settings and settings.is_remote and settings.locals > 1 else None
 

@@ -1,7 +1,7 @@
 """Copies between a device and the host. Only this module uses streams, events and pinned memory.
 
-No test finds a race between streams, so the rule is simple: streams never wait for each other. A job begins after the host has seen
-the script's stream reach it, and the script goes on after the host has seen the job end.
+No test finds a race between streams, so the rule is simple: streams never wait for each other. A job begins after the
+host has seen the script's stream reach it, and the script goes on after the host has seen the job end.
 """
 
 from __future__ import annotations
@@ -132,7 +132,9 @@ def upload(tensor: torch.Tensor, device: torch.device, dtype: torch.dtype = torc
 
 
 class Copier:
-    """Runs jobs that copy, in order. They get a thread and a side stream, so the script and its device go on computing.
+    """Runs jobs that copy, in order.
+
+    They get a thread and a side stream, so the script and its device go on computing.
 
     On the CPU and with blocking copies a job runs at once, unless it asks for the thread.
     """
@@ -143,13 +145,16 @@ class Copier:
         self._marks: list[Mark] = []
         self._seconds = 0.0
 
-    def start(self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None], in_thread: bool = False) -> None:
+    def start(
+        self, job: Callable[[], object], tensors: Iterable[torch.Tensor | None], in_thread: bool = False
+    ) -> None:
         """The job uses these tensors. Until `wait`, it must keep them alive, and nothing else may change them."""
         devices = {tensor.device for tensor in tensors if tensor is not None and not tensor.is_cpu}
         self._marks = [Mark(device) for device in devices]
         streamed = [device for device in devices if _streams(device)]
         if streamed or self._last or (in_thread and not devices):
-            with contextlib.suppress(RuntimeError):  # The thread is gone when Python exits, and the run may still need the model.
+            # The thread is gone when Python exits, and the run may still need the model.
+            with contextlib.suppress(RuntimeError):
                 self._last = self._thread.submit(_run_job, job, streamed, self._marks, self._last)
                 return
         self._seconds, begin = self.wait(), time.monotonic()
@@ -157,7 +162,10 @@ class Copier:
         self._seconds += time.monotonic() - begin
 
     def wait(self) -> float:
-        """Waits for all jobs. Returns the seconds that they have cost the script, without the time in which the device has computed."""
+        """Waits for all jobs.
+
+        Returns the seconds that they have cost the script, without the time in which the device has computed.
+        """
         for mark in self._marks:
             mark.wait()
             clock.refresh()
@@ -174,7 +182,9 @@ class Copier:
         return self.wait()
 
 
-def _run_job(job: Callable[[], object], devices: list[torch.device], marks: list[Mark], earlier: Future[None] | None) -> None:
+def _run_job(
+    job: Callable[[], object], devices: list[torch.device], marks: list[Mark], earlier: Future[None] | None
+) -> None:
     if earlier:
         earlier.result()  # No job runs after a failed one.
     if not marks and not devices and not torch.is_grad_enabled():
@@ -182,7 +192,8 @@ def _run_job(job: Callable[[], object], devices: list[torch.device], marks: list
         return
     with torch.no_grad(), contextlib.ExitStack() as stack:
         for device in devices:
-            stack.enter_context(_streams(device).device(device))  # A new thread begins on GPU 0, and would take memory there.
+            # A new thread begins on GPU 0, and would take memory there.
+            stack.enter_context(_streams(device).device(device))
             stack.enter_context(_streams(device).stream(_side_stream(device)))
             stack.callback(_side_stream(device).synchronize)
         for mark in marks:

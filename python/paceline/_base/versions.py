@@ -55,11 +55,17 @@ def requirement(package: str) -> str:
 
 
 def require(package: str) -> None:
-    """Adds an untested version to `untested`. Raises InvalidArgument if that version lacks something that Paceline needs."""
+    """Adds an untested version to `untested`.
+
+    Raises InvalidArgument if that version lacks something that Paceline needs.
+    """
     oldest, limit = SUPPORTED[package]
     if not is_before(package, oldest) and (not limit or is_before(package, limit)):
         return
-    found, fix = f"{package} {importlib.import_module(package).__version__}", f"run pip install '{requirement(package)}'"
+    found, fix = (
+        f"{package} {importlib.import_module(package).__version__}",
+        f"run pip install '{requirement(package)}'",
+    )
     for name in _NEEDS[package]:
         try:
             pkgutil.resolve_name(f"{package}.{name}")

@@ -1,4 +1,6 @@
-"""Tells the run when the script waits for its loader, and rescues a script that hangs. paceline/runtime/watchdog.h explains it."""
+"""Tells the run when the script waits for its loader, and rescues a script that hangs. paceline/runtime/watchdog.h
+explains it.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,9 @@ def start(settings: Settings, give_replica: Callable[[], object]) -> None:
     """Starts the thread that waits for the run's interrupts. It calls `give_replica` before the process ends."""
     global _mark
     try:
-        log = os.open(os.path.join(settings.folder_now(), "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND)
+        log = os.open(
+            os.path.join(settings.folder_now(), "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND
+        )
     except OSError:
         log = 2  # The stacks go to standard error.
 
@@ -51,7 +55,8 @@ def start(settings: Settings, give_replica: Callable[[], object]) -> None:
             faulthandler.dump_traceback(log)
             library().paceline_watchdog_stacks_are_logged()
         try:
-            threading.Thread(target=sys.stdout.flush, daemon=True).start()  # The script may hang with the stream's lock.
+            # The script may hang with the stream's lock.
+            threading.Thread(target=sys.stdout.flush, daemon=True).start()
             give_replica()
         finally:
             library().paceline_watchdog_release()

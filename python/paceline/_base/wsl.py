@@ -1,7 +1,7 @@
 """Makes a full GPU raise an error under WSL2.
 
-The driver there moves what does not fit into the host's memory. A worker would then be many times slower, and would never
-start again with fewer samples.
+The driver there moves what does not fit into the host's memory. A worker would then be many times slower, and would
+never start again with fewer samples.
 """
 
 from __future__ import annotations

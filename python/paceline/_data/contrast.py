@@ -1,4 +1,7 @@
-"""Puts samples that differ in label and length at the front of an audit's window. Similar samples would hide a wrong weighting."""
+"""Puts samples that differ in label and length at the front of an audit's window.
+
+Similar samples would hide a wrong weighting.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ import numpy
 import torch
 
 FRONT = 6  # Samples of a small audit.
-MAX_SAMPLES, _MAX_NUMBERS = 128, 4 << 20  # Limits of a survey. With a time limit, the workers would choose different samples.
+# Limits of a survey. With a time limit, the workers would choose different samples.
+MAX_SAMPLES, _MAX_NUMBERS = 128, 4 << 20
 
 
 class Traits(NamedTuple):
@@ -30,19 +34,28 @@ def survey(samples: Iterable[Any]) -> list[Traits]:
     with contextlib.suppress(Exception):  # The script may never reach a sample that is broken.
         for sample in itertools.islice(samples, MAX_SAMPLES):
             fields = list(_fields(sample))
-            numbers = [(place, float(field.item())) for place, field in enumerate(fields) if math.prod(field.shape) == 1]
+            numbers = [
+                (place, float(field.item())) for place, field in enumerate(fields) if math.prod(field.shape) == 1
+            ]
             found.append(Traits([pair for pair in numbers if pair[1].is_integer()], sum(map(_length, fields))))
             if (total := total + found[-1].length) > _MAX_NUMBERS:
                 break
-    values = collections.Counter(place for place, _ in set(_joined(found).labels))  # A field with many values is an identifier.
-    return [one._replace(labels=[label for label in one.labels if 1 < values[label[0]] <= 0.75 * len(found)]) for one in found]
+    # A field with many values is an identifier.
+    values = collections.Counter(place for place, _ in set(_joined(found).labels))
+    return [
+        one._replace(labels=[label for label in one.labels if 1 < values[label[0]] <= 0.75 * len(found)])
+        for one in found
+    ]
 
 
 def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int) -> list[Any]:
-    """Reorders the batches, and groups of `group` neighbours in each. No sample leaves its batch, because others may not collate with it.
+    """Reorders the batches, and groups of `group` neighbours in each.
 
-    The front has the rarest label. The other labels take turns from audit to audit. The front ends with its longest samples, and so does
-    the batch. So if the collation pads, the first part of an audit has less padding than the whole, both in a small audit and a large one.
+    No sample leaves its batch, because others may not collate with it.
+
+    The front has the rarest label. The other labels take turns from audit to audit. The front ends with its longest
+    samples, and so does the batch. So if the collation pads, the first part of an audit has less padding than the
+    whole, both in a small audit and a large one.
     """
     counts = collections.Counter(_joined(traits).labels)
     labels = collections.deque(sorted(counts))
@@ -59,14 +72,18 @@ def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int)
         rest.sort(key=lambda number: groups[number].length == longest)
         places = [number * group + offset for number in front + rest for offset in range(group)]
         arranged.append([batch[place] for place in places] + batch[len(places) :] if type(batch) is list else batch)
-    return [arranged[number] for number in itertools.chain(*_choose(of_batches, wanted, 2, 0.5))] + arranged[len(of_batches) :]
+    return [arranged[number] for number in itertools.chain(*_choose(of_batches, wanted, 2, 0.5))] + arranged[
+        len(of_batches) :
+    ]
 
 
 def swap(items: Sequence[Any], group: int, swaps: int) -> list[Any]:
-    """Returns the batch of an audit's control. Groups of `group` neighbours stay together, and there must be at least two.
+    """Returns the batch of an audit's control.
 
-    The thirds ABC become CBC with bit 0 of `swaps`, AAC with bit 1, and CAC with both. The last third has the longest sample, so all these
-    batches get the same padding.
+    Groups of `group` neighbours stay together, and there must be at least two.
+
+    The thirds ABC become CBC with bit 0 of `swaps`, AAC with bit 1, and CAC with both. The last third has the longest
+    sample, so all these batches get the same padding.
     """
     end = len(items) // group * group
     third = max(1, end // group // 3) * group
@@ -75,18 +92,22 @@ def swap(items: Sequence[Any], group: int, swaps: int) -> list[Any]:
     return [*first, *second, *items[2 * third :]]
 
 
-def _choose(items: list[Traits], wanted: list[tuple[int, float]], count: int, long: float) -> tuple[list[int], list[int]]:
+def _choose(
+    items: list[Traits], wanted: list[tuple[int, float]], count: int, long: float
+) -> tuple[list[int], list[int]]:
     """Returns the numbers of `count` items, and those of the others.
 
-    It begins with short items that bring new labels. The last item is longer, and repeats a label, as a loss over matching samples needs.
-    It aims at the lower quartile and the quantile `long`, because the shortest item may be empty, and the longest is expensive.
+    It begins with short items that bring new labels. The last item is longer, and repeats a label, as a loss over
+    matching samples needs. It aims at the lower quartile and the quantile `long`, because the shortest item may be
+    empty, and the longest is expensive.
     """
     front: list[int] = []
     rest, lengths = list(range(len(items))), sorted(item.length for item in items)
 
     def rank(number: int) -> tuple[object, ...]:
         labels, length = items[number]
-        rare = sum(map(labels.count, wanted[:1]))  # Equal shares of the rarest label would give both parts the same weight.
+        # Equal shares of the rarest label would give both parts the same weight.
+        rare = sum(map(labels.count, wanted[:1]))
         is_longest = length == lengths[-1]
         if front and len(front) == count - 1:
             pads_alike = all(items[other].length == length for other in front)

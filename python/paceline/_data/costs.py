@@ -10,14 +10,16 @@ from numpy.typing import NDArray
 
 from paceline._data.division import Iteration
 
-# Fixed cost of a forward and backward pass. We have measured 30 to 85 tokens on a CPU. Too low a value makes a worker seem slow
-# if it gets only short batches, so that the run leaves it out.
+# Fixed cost of a forward and backward pass. We have measured 30 to 85 tokens on a CPU. Too low a value makes a worker
+# seem slow if it gets only short batches, so that the run leaves it out.
 _PASS_TOKENS = 80
 _LEAST, _MOST = 0.01, 100.0
 
 
 class Costs:
-    """A batch costs its tokens with their padding, plus a constant. An average batch costs 1. A wrong estimate only costs time.
+    """A batch costs its tokens with their padding, plus a constant.
+
+    An average batch costs 1. A wrong estimate only costs time.
 
     `order` has the indices of a typical epoch. It sets the scale, so it must be the same on all workers.
     """
@@ -33,7 +35,8 @@ class Costs:
     def tokens(self, indices: Any) -> float:
         """Returns the tokens of these samples as one batch. For one sample, that is its length."""
         lengths = self._lengths.take(indices, mode="clip").tolist()  # A script may add samples later.
-        return float(max(lengths) * len(lengths) if self._is_padded else sum(lengths))  # NumPy is slower for so few numbers.
+        # NumPy is slower for so few numbers.
+        return float(max(lengths) * len(lengths) if self._is_padded else sum(lengths))
 
     def of_batch(self, indices: Any) -> float:
         """Returns the cost of a full batch of such samples."""

@@ -11,7 +11,10 @@ from paceline._data.generators import mix_seed
 
 
 class SeededBatch(list[Any]):
-    """The indices of a batch, with the seed for its augmentation. The seed travels with them to a loader's processes."""
+    """The indices of a batch, with the seed for its augmentation.
+
+    The seed travels with them to a loader's processes.
+    """
 
     def __init__(self, indices: Iterable[Any], seed: int) -> None:
         super().__init__(indices)
@@ -25,11 +28,14 @@ class Iteration:
     Attributes
     ----------
     indices
-        What the loader's sampler would give for this batch: usually a list of sample indices. It is None without a loader.
+        What the loader's sampler would give for this batch: usually a list of sample indices. It is None without a
+        loader.
     weight
-        The samples of the iteration over those of the script's batch. It is 0 for a dummy, whose gradient does not count.
+        The samples of the iteration over those of the script's batch. It is 0 for a dummy, whose gradient does not
+        count.
     exchanges
-        Whether the workers average their gradients after each backward pass of it. Otherwise gradients only accumulate.
+        Whether the workers average their gradients after each backward pass of it. Otherwise gradients only
+        accumulate.
     updates
         Whether the optimizer and the schedulers may step in it.
     seed
@@ -39,7 +45,8 @@ class Iteration:
     whole
         The indices of the script's batch, if `keeps_iterations` is false and the iteration has only some of them.
     ends_batch
-        Whether this is the last iteration of a batch. It is None unless `memory.Accumulator` adds up the window's iterations.
+        Whether this is the last iteration of a batch. It is None unless `memory.Accumulator` adds up the window's
+        iterations.
     """
 
     indices: Any
@@ -63,11 +70,13 @@ class Division:
     accumulation
         The batches of a window.
     keeps_iterations
-        True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches where possible.
+        True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches
+        where possible.
     least
         Minimum number of samples in a part that is not empty.
     pads_window
-        Whether dummies stand in for the other workers' batches, without `keeps_iterations`. The script may then count its batches too.
+        Whether dummies stand in for the other workers' batches, without `keeps_iterations`. The script may then count
+        its batches too.
     """
 
     batch_size: int = 0
@@ -83,13 +92,18 @@ class Division:
 
     def samples_of(self, one: Iteration) -> float:
         """A batch of unknown size counts as one sample."""
-        return len(one.indices) if one.weight and self.batch_size and one.indices is not None else one.weight * max(1, self.batch_size)
+        return (
+            len(one.indices)
+            if one.weight and self.batch_size and one.indices is not None
+            else one.weight * max(1, self.batch_size)
+        )
 
     def boundary(self, position: int, samples: int) -> int:
         """Maps a position to a sample's number, if the window has `samples` instead of `units`."""
         if samples == self.units:
             return position
-        least = max(self.least, 2 if self.batch_size >= 8 else 1)  # Some scripts fail on one sample, or on an odd number.
+        # Some scripts fail on one sample, or on an odd number.
+        least = max(self.least, 2 if self.batch_size >= 8 else 1)
         groups = max(1, samples // least)
         group = (2 * position * groups + self.units) // (2 * self.units)
         return samples if group >= groups else group * least
@@ -98,17 +112,22 @@ class Division:
         """Returns a small dummy. Many scripts fail on a single sample, for example after `squeeze()`."""
         return batch[: max(2, self.least)] if self.batch_size else batch
 
-    def partition(self, part: Part, seed: int, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+    def partition(
+        self, part: Part, seed: int, batches_of: Callable[[int], Sequence[Any]], dummy: Any
+    ) -> list[Iteration]:
         """Returns the iterations of a code's partition. All workers that compute it have the same `seed`."""
         iterations = self.iterations(Assignment(part.step, "pushed", [part]), batches_of, dummy)
         if self.keeps_iterations:
-            missing = self.accumulation - len(iterations)  # Dummies fill a short window, because the script counts its batches.
+            # Dummies fill a short window, because the script counts its batches.
+            missing = self.accumulation - len(iterations)
             iterations = self.as_one_gradient(
-                iterations + [Iteration(iterations[0].indices[: max(2, self.least)], 0.0)] * missing, len(batches_of(part.step))
+                iterations + [Iteration(iterations[0].indices[: max(2, self.least)], 0.0)] * missing,
+                len(batches_of(part.step)),
             )
         seeds = [mix_seed(seed, number) for number in range(len(iterations))]
         return [
-            dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed) for one, seed in zip(iterations, seeds)
+            dataclasses.replace(one, indices=SeededBatch(one.indices, mix_seed(seed)), seed=seed)
+            for one, seed in zip(iterations, seeds)
         ]
 
     def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
@@ -122,7 +141,9 @@ class Division:
             for number, iteration in enumerate(slices, 1)
         ]
 
-    def iterations(self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+    def iterations(
+        self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any
+    ) -> list[Iteration]:
         """Returns at least one iteration. `batches_of` gives the batches of a step, and `dummy` is any batch."""
         dummy = self.shrink(dummy)
         if self.keeps_iterations and self.batch_size:
@@ -132,19 +153,29 @@ class Division:
             iterations = self._padded(iterations, assignment, batches_of, dummy)
         if not iterations:
             iterations = [Iteration(dummy, 0.0)] * (self.accumulation if self.keeps_iterations else 1)
-        return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
+        return [
+            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
+        ]
 
     def _padded(
-        self, iterations: list[Iteration], assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any
+        self,
+        iterations: list[Iteration],
+        assignment: Assignment,
+        batches_of: Callable[[int], Sequence[Any]],
+        dummy: Any,
     ) -> list[Iteration]:
         """Each iteration keeps the place of its batch in the window."""
         batches = [] if assignment.is_extra else batches_of(assignment.step)
         missing = (len(batches) or self.accumulation) - len(iterations)
         end = assignment.parts[-1].end if assignment.parts else 0
-        before = min(missing, max(0, len(self._micro_batches(Part(assignment.step, 0, end), batches)) - len(iterations)))
+        before = min(
+            missing, max(0, len(self._micro_batches(Part(assignment.step, 0, end), batches)) - len(iterations))
+        )
         return [Iteration(dummy, 0.0)] * before + iterations + [Iteration(dummy, 0.0)] * (missing - before)
 
-    def _slices(self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any) -> list[Iteration]:
+    def _slices(
+        self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any
+    ) -> list[Iteration]:
         own = [] if assignment.is_extra else batches_of(assignment.step)
         count = len(own) or self.accumulation
         indices: list[list[Any]] = [[] for _ in range(count)]
@@ -156,7 +187,10 @@ class Division:
                 weights[number % count] += len(taken) / max(1, len(batch))
         # One exchange serves all batches only if this worker has the same share of each.
         is_even = len({len(own_batch) for own_batch in own}) == 1
-        return [Iteration(indices[index] or dummy, weights[index], exchanges=not is_even or index == count - 1) for index in range(count)]
+        return [
+            Iteration(indices[index] or dummy, weights[index], exchanges=not is_even or index == count - 1)
+            for index in range(count)
+        ]
 
     def _micro_batches(self, part: Part, batches: Sequence[Any]) -> list[Iteration]:
         """Cuts a part where the script's batches end."""
@@ -167,7 +201,9 @@ class Division:
         iterations = []
         for batch in batches:
             if len(taken := batch[max(begin, 0) : max(end, 0)]):
-                iterations.append(Iteration(taken, len(taken) / len(batch), whole=batch if len(taken) < len(batch) else None))
+                iterations.append(
+                    Iteration(taken, len(taken) / len(batch), whole=batch if len(taken) < len(batch) else None)
+                )
             begin, end = begin - len(batch), end - len(batch)
         return iterations
 
@@ -176,6 +212,12 @@ class Division:
         first = 0
         for batch in batches:
             if sample < first + len(batch):
-                return first if sample - first < self.least else sample if first + len(batch) - sample >= self.least else first + len(batch)
+                return (
+                    first
+                    if sample - first < self.least
+                    else sample
+                    if first + len(batch) - sample >= self.least
+                    else first + len(batch)
+                )
             first += len(batch)
         return sample

@@ -15,13 +15,16 @@ SEED = 0x5EED
 _UNIFORM = 0.125  # Above the usual rates for dropping a layer, and below those for masking a token.
 _MAX_DRAWS = 10_000  # A script may draw until it gets another number.
 
-# The value of each kind of draw, from the arguments of its operator. A mask of dropout gets its mean, so dropout changes nothing.
+# The value of each kind of draw, from the arguments of its operator. A mask of dropout gets its mean, so dropout
+# changes nothing.
 _VALUES: dict[str, Callable[..., Any]] = {
     "rand": lambda **_: _UNIFORM,
     "randn": lambda **_: _UNIFORM,
     "randint": lambda high, low=0, **_: (low + high) // 2,
     "randperm": lambda n, **_: torch.arange(n),
-    "bernoulli": lambda self, p=None, **_: p if isinstance(p, float) and self.is_floating_point() else (self if p is None else p) > 0,
+    "bernoulli": lambda self, p=None, **_: (
+        p if isinstance(p, float) and self.is_floating_point() else (self if p is None else p) > 0
+    ),
     "exponential": lambda lambd, **_: 1 / lambd,
     "normal": lambda mean, std, **_: mean + _UNIFORM * std,
     "uniform": lambda to, **named: named["from"] + _UNIFORM * (to - named["from"]),
@@ -31,7 +34,8 @@ _VALUES: dict[str, Callable[..., Any]] = {
 class Draws(_compat.OperatorMode):
     """Fixes the draws of this thread, also those that checkpointing repeats in the backward pass.
 
-    Numbers from a seed that the script has just set are the same on all workers, and the script may keep them. So they stay as they are.
+    Numbers from a seed that the script has just set are the same on all workers, and the script may keep them. So they
+    stay as they are.
     """
 
     def __init__(self, is_paused: Callable[[], bool] = lambda: False) -> None:
@@ -45,7 +49,8 @@ class Draws(_compat.OperatorMode):
 
     def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
         value, generator = _VALUES.get(name.removesuffix("_").removesuffix("_like")), arguments.get("generator")
-        # cuDNN refuses to make the generator of an RNN for a rate of 0. The RNN itself takes that rate, and ignores the generator.
+        # cuDNN refuses to make the generator of an RNN for a rate of 0. The RNN itself takes that rate, and ignores
+        # the generator.
         has_rate = (arguments.get("dropout_p") or arguments.get("dropout")) and name != "_cudnn_init_dropout_state"
         is_fused = has_rate or name.startswith("native_dropout")
         if not (value or is_fused) or os.getpid() != self._process or self._is_paused():

@@ -31,7 +31,10 @@ def seed_all(seed: int) -> None:
 
 
 def seed_alike(seed: int) -> None:
-    """Seeds PyTorch and NumPy, each unless the script has done so. Then a random split of the data is the same on all workers."""
+    """Seeds PyTorch and NumPy, each unless the script has done so.
+
+    Then a random split of the data is the same on all workers.
+    """
     if torch.initial_seed() >= 2**32:  # PyTorch's own first seed has 64 random bits.
         torch.manual_seed(seed)
     if not _compat.is_numpy_seeded():
@@ -46,7 +49,9 @@ def offset_seeds(offset: int) -> None:
 
 
 def global_states(devices: Sequence[torch.device]) -> list[object]:
-    """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those of the devices."""
+    """Returns values that change with each draw: for the global generators in the order of `Generators`, and for those
+    of the devices.
+    """
     numpy_state = _without_arrays(numpy.random.get_state(legacy=False), numpy.ndarray.tobytes)
     states = [_bytes_of(torch.default_generator.get_state()), random.getstate(), numpy_state]
     for device in devices:
@@ -137,7 +142,9 @@ def _is_in_bounds(generator: Any, state: Any) -> bool:
 
 
 def _bytes_of(state: torch.Tensor) -> bytes:
-    return (ctypes.c_char * state.nbytes).from_address(state.data_ptr()).raw if state.is_cpu else _bytes_of(state.cpu())
+    return (
+        (ctypes.c_char * state.nbytes).from_address(state.data_ptr()).raw if state.is_cpu else _bytes_of(state.cpu())
+    )
 
 
 def _state_of(generator: Any) -> Any:

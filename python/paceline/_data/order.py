@@ -28,7 +28,11 @@ def can_share(loader: object) -> bool:
     """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
     if not isinstance(loader, DataLoader):
         return False
-    return isinstance(loader.dataset, IterableDataset) or (length := length_of(loader)) is None or 0 < length <= _MAX_BATCHES
+    return (
+        isinstance(loader.dataset, IterableDataset)
+        or (length := length_of(loader)) is None
+        or 0 < length <= _MAX_BATCHES
+    )
 
 
 def length_of(loader: DataLoader[Any]) -> int | None:
@@ -42,7 +46,8 @@ def has_endless_sampler(loader: DataLoader[Any]) -> bool:
     sampler = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
     if _compat.kept_iterators(loader):
         return type(sampler) is not BatchSampler
-    return not isinstance(sampler, Sized) and type(copy.copy(loader)).__iter__ is not DataLoader.__iter__  # A copy has no overrides.
+    # A copy has no overrides.
+    return not isinstance(sampler, Sized) and type(copy.copy(loader)).__iter__ is not DataLoader.__iter__
 
 
 def _draw_seed(generator: torch.Generator) -> None:
@@ -61,9 +66,9 @@ class _Draw(NamedTuple):
 class Seeds:
     """Follows the generator from which a loader draws its seeds.
 
-    Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of these seeds at an
-    epoch's first step, and `foreign_seeds` skips them. If the script has seeded the generator anew, they agree on `_RESEEDED` plus that
-    seed instead.
+    Alone, each loop over another DataLoader takes one seed from the same generator. The workers agree on the number of
+    these seeds at an epoch's first step, and `foreign_seeds` skips them. If the script has seeded the generator anew,
+    they agree on `_RESEEDED` plus that seed instead.
     """
 
     def __init__(self, loader: DataLoader[Any]) -> None:
@@ -75,7 +80,10 @@ class Seeds:
         self.has_other_draws = False  # Whether the last count has found draws that are no seeds.
 
     def count_foreign_seeds(self) -> int:
-        """Returns how many seeds the script has drawn since the last call. It is 0 if the script has drawn other things too."""
+        """Returns how many seeds the script has drawn since the last call.
+
+        It is 0 if the script has drawn other things too.
+        """
         trial = torch.Generator(self._generator.device)
         trial.set_state(self._mark)
         self._mark, self.has_other_draws = self._generator.get_state(), False
@@ -104,8 +112,8 @@ class Seeds:
 class Order(Seeds):
     """Keeps a private copy of the generators that a loader draws from.
 
-    The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws can make its order
-    differ.
+    The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws
+    can make its order differ.
 
     The loader's length may be an estimate. `length` is the true one of the epoch that was drawn last, up to `limit`.
     """
@@ -118,30 +126,42 @@ class Order(Seeds):
         self.length = self._own_length = min(len(loader), limit or len(loader))
         is_endless, inner = has_endless_sampler(loader), getattr(self._sampler, "sampler", None)
         repeats_epochs = is_endless and isinstance(inner, Sized) and len(inner) == len(loader)
-        self._most = self.length if is_endless or limit else None  # Batches after which the loop ends, whatever the sampler has left.
-        self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1  # One more runs a sampler to its end.
+        # Batches after which the loop ends, whatever the sampler has left.
+        self._most = self.length if is_endless or limit else None
+        # One more runs a sampler to its end.
+        self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1
         self._is_estimate = False
         self._keeps_length = False  # Whether each epoch repeats or drops batches to have `length`.
-        # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole epochs.
+        # Each epoch starts the sampler anew. That is right for a kept iterator only if the sampler repeats whole
+        # epochs.
         if is_endless and _compat.kept_iterators(loader) and not repeats_epochs:
-            raise InvalidArgument("the loader keeps one iterator for all epochs, and the workers cannot share it", "use a plain DataLoader")
+            raise InvalidArgument(
+                "the loader keeps one iterator for all epochs, and the workers cannot share it",
+                "use a plain DataLoader",
+            )
         self._states: list[Any] = []  # Generator states before the current epoch.
         self._draws_seed = True
         self._epoch_shift = 0  # The sampler's number of an epoch, minus ours.
         self._samplers: list[Any] = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
         self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
-        self.adaptive = name_of_adaptive(self._sampler)  # Name of the sampler that needs a second pass, or an empty text.
+        # Name of the sampler that needs a second pass, or an empty text.
+        self.adaptive = name_of_adaptive(self._sampler)
         self._is_repeatable = True  # Whether each second pass has agreed with the first one.
         self._second_pass: SecondPass | None = None
         self._first_label = 0  # The sampler's number of its epoch before any call of `set_epoch`.
         self._early_epoch: int | None = None
-        self._shared: dict[int, dict[int, Any]] = {}  # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
+        # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
+        self._shared: dict[int, dict[int, Any]] = {}
         self._is_endless = is_endless
-        self._at_start: list[object] = []  # Digest of the global generators when the script's loop began. Empty between loops.
-        self._lent: dict[int, tuple[Any, Any]] = {}  # For a global generator: this worker's own state, and the script's.
-        self.used_generators: set[int] = set()  # Places in `global_states` of the generators that the loader draws from.
-        self._script_epochs: list[int] | None = None  # The script's last argument of `set_epoch`, after `watch_set_epoch`.
+        # Digest of the global generators when the script's loop began. Empty between loops.
+        self._at_start: list[object] = []
+        # For a global generator: this worker's own state, and the script's.
+        self._lent: dict[int, tuple[Any, Any]] = {}
+        # Places in `global_states` of the generators that the loader draws from.
+        self.used_generators: set[int] = set()
+        # The script's last argument of `set_epoch`, after `watch_set_epoch`.
+        self._script_epochs: list[int] | None = None
         if repeats_epochs and type(inner) is BatchSampler:  # Such a loader makes one iterator, so it draws one seed.
             self._sampler, self._limit, self._draws_seed_again = inner, self.length + 1, False
 
@@ -153,9 +173,15 @@ class Order(Seeds):
             return usual(*args, **kwargs)
 
         for sampler in self._epoch_samplers():
-            if hasattr(sampler, "__dict__") and (type(sampler).__module__ != DistributedSampler.__module__ or sampler.shuffle):
+            if hasattr(sampler, "__dict__") and (
+                type(sampler).__module__ != DistributedSampler.__module__ or sampler.shuffle
+            ):
                 self._script_epochs, self._first_label = [], getattr(sampler, "epoch", 0) or 0
-                cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", functools.partialmethod(set_epoch, sampler.set_epoch)))
+                cleanup.callback(
+                    _patches.LOADER.override(
+                        sampler, "set_epoch", functools.partialmethod(set_epoch, sampler.set_epoch)
+                    )
+                )
 
     def expect_set_epoch(self, epoch: int) -> None:
         """This epoch is drawn before the script can call `set_epoch`."""
@@ -170,7 +196,9 @@ class Order(Seeds):
         if self._second_pass is None:
             if not SamplerAttributes(self._samplers).can_rewind():
                 return False
-            self._second_pass = SecondPass(self._draw_again(self._drawn), self._drawn.batches, self._generators, self._states)
+            self._second_pass = SecondPass(
+                self._draw_again(self._drawn), self._drawn.batches, self._generators, self._states
+            )
         with self._hiding_set_epoch():
             agrees = self._second_pass.agrees_until(end)
         self._is_repeatable &= agrees
@@ -179,9 +207,18 @@ class Order(Seeds):
         return agrees
 
     def _draw_again(self, drawn: _Draw) -> Iterator[Any]:
-        """Undoes the first pass. What the script has changed since then stays, because the sampler alone would see it."""
+        """Undoes the first pass.
+
+        What the script has changed since then stays, because the sampler alone would see it.
+        """
         own = SamplerAttributes(self._samplers)
-        own.write({key: self._attributes[key] for key, value in own.read(drawn.attributes).items() if value == drawn.attributes[key]})
+        own.write(
+            {
+                key: self._attributes[key]
+                for key, value in own.read(drawn.attributes).items()
+                if value == drawn.attributes[key]
+            }
+        )
         epoch, foreign_seeds = drawn.key
         self.skip_seeds(foreign_seeds)
         self._set_epoch(epoch, self._script_epochs[0] if self._script_epochs else epoch + self._epoch_shift)
@@ -216,8 +253,15 @@ class Order(Seeds):
         is_disturbed = self.has_other_draws and self.shuffles
         if self._is_endless or is_disturbed or self._script_epochs not in (None, [], [epoch + self._epoch_shift]):
             yield "random_draws", "the loader may shuffle in another order than alone"
-        if self.length != self._own_length and self._is_estimate and (self.length % accumulation or self._own_length % accumulation):
-            yield "sampler_length", "the sampler's length is wrong, so the last step of an epoch may accumulate other batches than alone"
+        if (
+            self.length != self._own_length
+            and self._is_estimate
+            and (self.length % accumulation or self._own_length % accumulation)
+        ):
+            yield (
+                "sampler_length",
+                "the sampler's length is wrong, so the last step of an epoch may accumulate other batches than alone",
+            )
 
     def measure(self, epoch: int) -> None:
         """Makes `length` that of this epoch, unless the sampler has been right so far."""
@@ -234,7 +278,9 @@ class Order(Seeds):
     def begin(self, epoch: int) -> None:
         """Copies the generators as they are now."""
         self._states, self._draws_seed = self._generators.states(), not take_over(self._loader)
-        self._epoch_shift = next((int(getattr(sampler, "epoch", 0) or epoch) - epoch for sampler in self._epoch_samplers()), 0)
+        self._epoch_shift = next(
+            (int(getattr(sampler, "epoch", 0) or epoch) - epoch for sampler in self._epoch_samplers()), 0
+        )
         if self._script_epochs:
             self._epoch_shift = int(self._script_epochs[0]) - epoch
         self._drawn = None
@@ -245,7 +291,11 @@ class Order(Seeds):
             self._generators.load(self._states)
             before = self._generators.digest()
             next(iter(self._sampler), None)
-            return {place: self._states[place] for place, after in enumerate(self._generators.digest()) if after != before[place]}
+            return {
+                place: self._states[place]
+                for place, after in enumerate(self._generators.digest())
+                if after != before[place]
+            }
 
     def share(self, epoch: int, states: dict[int, Any]) -> None:
         """Another worker's generators have these states before this epoch. They take the place of `run_seed`.
@@ -283,10 +333,20 @@ class Order(Seeds):
                     _draw_seed(unshuffled)
                 batches, states = self._read(iterator), self._generators.states()
                 self.shuffles = not torch.equal(unshuffled.get_state(), self._generator.get_state())
-                self.used_generators |= {number for number, digest in enumerate(Generators().digest()) if digest != unused[number]}
-            changed = {name: value for name, value in own.read().items() if None not in (value, before.get(name)) and value != before[name]}
+                self.used_generators |= {
+                    number for number, digest in enumerate(Generators().digest()) if digest != unused[number]
+                }
+            changed = {
+                name: value
+                for name, value in own.read().items()
+                if None not in (value, before.get(name)) and value != before[name]
+            }
             # With `run_seed` every epoch begins with these attributes, so a counter of epochs must go on by itself.
-            self._attributes |= {name: before[name] for name in changed if self.run_seed is None or isinstance(before[name], (list, dict))}
+            self._attributes |= {
+                name: before[name]
+                for name in changed
+                if self.run_seed is None or isinstance(before[name], (list, dict))
+            }
             self._drawn = _Draw(key, batches, states, changed, dict(own.read_helpers().items() - helpers.items()))
             self._fit(batches)
             if epoch in self._shared:
@@ -299,7 +359,8 @@ class Order(Seeds):
         batches = list(map(copy_batch, itertools.islice(iterator, self._limit if self._most else bound)))[: self._most]
         if not 0 < len(batches) < bound:
             raise InvalidArgument(
-                f"the loader's sampler says {self._own_length} batches, and gives {f'{bound} or more' if batches else 'none'}",
+                f"the loader's sampler says {self._own_length} batches, "
+                f"and gives {f'{bound} or more' if batches else 'none'}",
                 "fix its __len__, or remove it if the sampler is endless",
             )
         return batches
@@ -324,14 +385,21 @@ class Order(Seeds):
         self.skip_seeds(self.foreign_seeds)
         pairs = zip(own, self._generators.states())
         are_level = [torch.equal(one, other) if torch.is_tensor(one) else one == other for one, other in pairs]
-        self._generators.load([new if is_level else old for old, new, is_level in zip(own, self._drawn.states, are_level)])
+        self._generators.load(
+            [new if is_level else old for old, new, is_level in zip(own, self._drawn.states, are_level)]
+        )
         self._mark = self._generator.get_state()
 
     def enter_loop(self) -> None:
-        """Brings back the states that `leave_loop` has replaced. A draw from Python or NumPy since then stays visible."""
+        """Brings back the states that `leave_loop` has replaced.
+
+        A draw from Python or NumPy since then stays visible.
+        """
         if not self._at_start:
             now = Generators().states()
-            self._replace({place: own for place, (own, lent) in self._lent.items() if place == 0 or now[place] == lent})
+            self._replace(
+                {place: own for place, (own, lent) in self._lent.items() if place == 0 or now[place] == lent}
+            )
             self._at_start, self._lent = Generators().digest(), {}
 
     def leave_loop(self) -> None:
@@ -352,7 +420,10 @@ class Order(Seeds):
             self._mark = self._generator.get_state()
 
     def forget(self, epoch: int) -> None:
-        """Drops an early draw of this epoch, such as that of a snapshot. A callback may have changed the sampler since."""
+        """Drops an early draw of this epoch, such as that of a snapshot.
+
+        A callback may have changed the sampler since.
+        """
         if self._drawn and self._drawn.key[0] == epoch:
             self._drawn = None
 
@@ -366,7 +437,9 @@ class Order(Seeds):
     @property
     def has_random_neighbours(self) -> bool:
         """Whether the order inside a batch is known to have no meaning."""
-        return type(self._sampler) is BatchSampler and isinstance(self._sampler.sampler, torch.utils.data.RandomSampler)
+        return type(self._sampler) is BatchSampler and isinstance(
+            self._sampler.sampler, torch.utils.data.RandomSampler
+        )
 
     def advance(self, epoch: int) -> None:
         """Moves on from this epoch to the next one."""
@@ -375,7 +448,8 @@ class Order(Seeds):
             assert self._drawn
             self._states, self._draws_seed, self.foreign_seeds = self._drawn.states, self._draws_seed_again, 0
             self.end_second_pass()
-            now = SamplerAttributes(self._samplers).read(self._drawn.attributes)  # The script may have reset its sampler.
+            # The script may have reset its sampler.
+            now = SamplerAttributes(self._samplers).read(self._drawn.attributes)
             self._attributes = {key: value for key, value in now.items() if value is not None}
             self._epoch_shift -= self._script_epochs == []
 
@@ -389,7 +463,8 @@ class Order(Seeds):
         if self.run_seed is not None:  # Each worker derives the order by itself.
             return {}
         numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
-        digest = self.digest(epoch) if self._is_repeatable else None  # The run has named such a sampler, and must still be able to resume.
+        # The run has named such a sampler, and must still be able to resume.
+        digest = self.digest(epoch) if self._is_repeatable else None
         return {"states": self._states, "numbers": numbers, "digest": digest, "attributes": self._attributes}
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
@@ -402,15 +477,22 @@ class Order(Seeds):
         self._is_repeatable &= received["digest"] is not None
         if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
             if any(isinstance(sampler, DistributedSampler) and sampler.num_replicas > 1 for sampler in self._samplers):
-                raise ValueError("its DistributedSampler must have num_replicas=1, because the run divides the batches")
-            raise ValueError("the loader's sampler gives another order here, although its random generators have the same state")
+                raise ValueError(
+                    "its DistributedSampler must have num_replicas=1, because the run divides the batches"
+                )
+            raise ValueError(
+                "the loader's sampler gives another order here, although its random generators have the same state"
+            )
 
     def _epoch_samplers(self) -> list[Any]:
         return [sampler for sampler in self._samplers if hasattr(sampler, "set_epoch")]
 
 
 class OwnDataOrder(Order):
-    """Serves a machine whose data may differ from the run's. Its epoch has the run's `length`: it ends early, or repeats batches."""
+    """Serves a machine whose data may differ from the run's.
+
+    Its epoch has the run's `length`: it ends early, or repeats batches.
+    """
 
     def __init__(self, loader: DataLoader[Any], length: int | None) -> None:
         super().__init__(loader, length)

@@ -1,6 +1,8 @@
-"""Follows a loader with `persistent_workers=True`, whose processes keep their copies of the data set from one epoch to the next.
+"""Follows a loader with `persistent_workers=True`, whose processes keep their copies of the data set from one epoch to
+the next.
 
-These copies cannot travel. So each worker gives its own processes the history that they have alone, or else notes a doubt.
+These copies cannot travel. So each worker gives its own processes the history that they have alone, or else notes a
+doubt.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ from paceline import _compat
 from paceline._base import watchdog
 from paceline._data.generators import Generators
 
-_MAX_MISSED = 1000  # Batches that a worker reads to catch up, unless an epoch has more. Also the most loops that it begins for that.
+# Batches that a worker reads to catch up, unless an epoch has more. Also the most loops that it begins for that.
+_MAX_MISSED = 1000
 _DEPTH = 4  # Attributes and items between a data set and a value, as in `dataset.source.transform.size`.
 _MAX_ITEMS, _MAX_VALUES = 100, 10**4  # Compared values of one container, and at one depth.
 _CODE = (type, types.ModuleType, types.FunctionType, torch.nn.Module)
@@ -36,15 +39,22 @@ class Persistence:
         self.doubt = ""  # Message for the user, or an empty text.
 
     def note_start(self) -> None:
-        """The processes copy the data set now. Alone they may have done so earlier, for example in an epoch that this worker has missed."""
+        """The processes copy the data set now.
+
+        Alone they may have done so earlier, for example in an epoch that this worker has missed.
+        """
         now = _values_in(self._loader.dataset)
         if path := next((path for path, value in self._values.items() if now.get(path) not in (value, _SHARED)), None):
             self.distrust(f"the script has changed {path:.100} before these processes started")
 
     def distrust(self, reason: str) -> None:
         name = type(self._loader.dataset).__name__
-        text = f"the loader of {name} has persistent processes, and {reason}. So they may give other samples than alone"
-        self.doubt = self.doubt or f"{text}. Set persistent_workers=False, and give the data set its epoch from the script"
+        text = (
+            f"the loader of {name} has persistent processes, and {reason}. So they may give other samples than alone"
+        )
+        self.doubt = (
+            self.doubt or f"{text}. Set persistent_workers=False, and give the data set its epoch from the script"
+        )
 
 
 def persistence_of(loader: DataLoader[Any] | None) -> Persistence | None:
@@ -52,7 +62,10 @@ def persistence_of(loader: DataLoader[Any] | None) -> Persistence | None:
 
 
 def take_over(loader: DataLoader[Any]) -> bool:
-    """The run reads in place of this loader from now on. Returns True if it has its processes already, and so draws no seed for them."""
+    """The run reads in place of this loader from now on.
+
+    Returns True if it has its processes already, and so draws no seed for them.
+    """
     has_started = _compat.has_begun_a_loop(loader)
     if loader.persistent_workers and not has_started:
         _compat.defer_processes(loader, _without_draws)
@@ -86,9 +99,12 @@ class Processes:
         return batch
 
     def catch_up(self, loops: int, batches: int) -> None:
-        """Makes up for the loops that this worker has missed or left. The run has made `loops`, and has trained `batches` in them.
+        """Makes up for the loops that this worker has missed or left.
 
-        If there is too much to read, it only begins each loop. That still keeps a data set's own count of its epochs right.
+        The run has made `loops`, and has trained `batches` in them.
+
+        If there is too much to read, it only begins each loop. That still keeps a data set's own count of its epochs
+        right.
         """
         lacking = batches - self._batches
         can_read = lacking <= max(_MAX_MISSED, batches // loops)
@@ -98,7 +114,9 @@ class Processes:
             while can_read and self._batches <= batches and watchdog.load(next, self, _END) is not _END:
                 pass  # One batch more than the run has trained shows a loop that was left early.
         if not can_read:
-            self._persistence.distrust(f"a worker has missed {lacking} of their batches, which are too many to read again")
+            self._persistence.distrust(
+                f"a worker has missed {lacking} of their batches, which are too many to read again"
+            )
         elif self._batches > batches:
             self._persistence.distrust("the script has left its loop before the end of the stream")
         elif (self.loops, self._batches) != (loops, batches):
@@ -112,7 +130,12 @@ def _values_in(dataset: object) -> dict[str, object]:
     level: list[tuple[str, Any]] = [("dataset", dataset)]
     for _ in range(_DEPTH + 1):
         values |= {path: _describe(value) for path, value in level}
-        children = ((path + name, child) for path, value in level for name, child in _children(value) if type(child) not in ProxyTypes)
+        children = (
+            (path + name, child)
+            for path, value in level
+            for name, child in _children(value)
+            if type(child) not in ProxyTypes
+        )
         level = list(itertools.islice(children, _MAX_VALUES))
     return values
 

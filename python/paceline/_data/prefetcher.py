@@ -15,24 +15,41 @@ def loader_inside(wrapper: object) -> DataLoader[Any] | None:
     if isinstance(loader := getattr(wrapper, "loader", None), DataLoader):
         return loader
     found = [attribute for attribute in getattr(wrapper, "__dict__", {}).values() if isinstance(attribute, DataLoader)]
-    return found[0] if len(found) == 1 and isinstance(wrapper, Iterable) and not isinstance(wrapper, torch.nn.Module) else None
+    return (
+        found[0]
+        if len(found) == 1 and isinstance(wrapper, Iterable) and not isinstance(wrapper, torch.nn.Module)
+        else None
+    )
 
 
 def is_prefetcher(wrapper: object) -> bool:
     """Says whether each loop over the wrapper seems to be one loop over its loader. The loader must have a length."""
     loader, own = loader_inside(wrapper), getattr(wrapper, "__dict__", {}).values()
-    if loader is None or not isinstance(wrapper, Iterable) or any(isinstance(candidate, Iterator) for candidate in (wrapper, *own)):
+    if (
+        loader is None
+        or not isinstance(wrapper, Iterable)
+        or any(isinstance(candidate, Iterator) for candidate in (wrapper, *own))
+    ):
         return False
     return any(attribute is loader for attribute in own) and operator.length_hint(wrapper, len(loader)) == len(loader)
 
 
 class Prefetcher:
-    """Runs the wrapper's own loop over another loader. So the wrapper reads ahead inside a `Reader`, which drops wrong guesses."""
+    """Runs the wrapper's own loop over another loader.
+
+    So the wrapper reads ahead inside a `Reader`, which drops wrong guesses.
+    """
 
     def __init__(self, wrapper: Any) -> None:
         self._wrapper, self._kind, self._loader = wrapper, type(wrapper), loader_inside(wrapper)
 
     def __call__(self, loader: DataLoader[Any]) -> Iterator[Any]:
-        wrapper: Iterable[Any] = object.__new__(self._kind)  # `copy.copy` fails on a class that forwards `__getattr__`.
-        vars(wrapper).update({name: loader if attribute is self._loader else attribute for name, attribute in vars(self._wrapper).items()})
+        # `copy.copy` fails on a class that forwards `__getattr__`.
+        wrapper: Iterable[Any] = object.__new__(self._kind)
+        vars(wrapper).update(
+            {
+                name: loader if attribute is self._loader else attribute
+                for name, attribute in vars(self._wrapper).items()
+            }
+        )
         return iter(wrapper)

@@ -83,10 +83,15 @@ def copy_of(sample: Any) -> Any:
 
 
 def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
-    """Returns a copy of the loader that gives a sample the same augmentation each time. One process at most keeps the samples."""
+    """Returns a copy of the loader that gives a sample the same augmentation each time.
+
+    One process at most keeps the samples.
+    """
     result = copy.copy(loader)
     collate = functools.partial(call_alike, loader.collate_fn)
-    vars(result).update(dataset=_CachedDataset(loader.dataset), collate_fn=collate, num_workers=min(1, loader.num_workers))
+    vars(result).update(
+        dataset=_CachedDataset(loader.dataset), collate_fn=collate, num_workers=min(1, loader.num_workers)
+    )
     vars(result).update(persistent_workers=False)
     return result
 
@@ -94,8 +99,8 @@ def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
 class Reader:
     """Keeps the loader's class, data set, `collate_fn` and processes.
 
-    The processes read ahead what the caller expects. The caller may skip batches. If it wants another one, the processes begin again.
-    With `is_seeded`, a batch may bring its own seed.
+    The processes read ahead what the caller expects. The caller may skip batches. If it wants another one, the
+    processes begin again. With `is_seeded`, a batch may bring its own seed.
     """
 
     def __init__(self, loader: DataLoader[Any], is_seeded: bool = False, prefetcher: Prefetcher | None = None) -> None:
@@ -149,7 +154,10 @@ class Reader:
             self._loader = None
 
     def __iter__(self) -> Iterator[Any]:
-        """Serves the loader as its sampler. The thread of a prefetcher gets no guesses, because making them is not thread-safe."""
+        """Serves the loader as its sampler.
+
+        The thread of a prefetcher gets no guesses, because making them is not thread-safe.
+        """
         while (indices := next(self._plan, self)) is not self:
             self._requested.append(indices)
             yield indices
@@ -176,14 +184,20 @@ class Reader:
         if self._loader is None:
             if self.persistence:
                 self.persistence.note_start()
-            # The seeds of the loader's processes differ between workers, and are not taken from the script's generator.
+            # The seeds of the loader's processes differ between workers, and are not taken from the script's
+            # generator.
             self._generator = self._generator or torch.Generator().manual_seed(torch.initial_seed() ^ 0x5EED)
-            options: dict[str, object] = {"generator": self._generator, "persistent_workers": self.depth > 0, "in_order": True}
+            options: dict[str, object] = {
+                "generator": self._generator,
+                "persistent_workers": self.depth > 0,
+                "in_order": True,
+            }
             if self._is_seeded:
                 options["dataset"] = _SeededDataset(self._original.dataset)
             self._loader = _compat.with_sampler(self._original, self, **options)
             _compat.draw_seeds_on_cpu(self._loader)
-            if self._is_endless:  # The plan ends the loop. The loader's own `__len__` may need the sampler that it has lost.
+            # The plan ends the loop. The loader's own `__len__` may need the sampler that it has lost.
+            if self._is_endless:
                 _patches.LOADER.override(self._loader, "__len__", lambda _: ENDLESS)
         self._requested.clear()
         for name in _compat.kept_iterators(self._loader) if self._is_endless else ():

@@ -35,7 +35,10 @@ Attributes = dict[tuple[int, str], Any]  # Values by the sampler's number and th
 
 
 def name_of_adaptive(*sources: object) -> str:
-    """Names a sampler or stream whose batches may depend on the moment at which it is read. The result is empty if there is none."""
+    """Names a sampler or stream whose batches may depend on the moment at which it is read.
+
+    The result is empty if there is none.
+    """
     for source in with_samplers(*sources):
         is_known = type(source).__module__.partition(".")[0] in _KNOWN_PACKAGES
         has_script_values = isinstance(source, (SubsetRandomSampler, WeightedRandomSampler))
@@ -66,7 +69,10 @@ def keys_in(batch: Any) -> list[Any]:
 
 
 def is_numeric(value: object) -> bool:
-    """Says whether a peer may replace this attribute, or send this value. None stands for an attribute that a first epoch sets."""
+    """Says whether a peer may replace this attribute, or send this value.
+
+    None stands for an attribute that a first epoch sets.
+    """
     if isinstance(value, (list, tuple)):
         return all(map(is_numeric, value))
     return value is None or isinstance(value, (int, float, range, numpy.number, numpy.ndarray, torch.Tensor))
@@ -95,7 +101,8 @@ class SecondPass:
 
     def _read(self, count: int | None) -> list[Any]:
         batches = []
-        with self._generators.preserved(), contextlib.suppress(Exception):  # A sampler may be unable to repeat an epoch.
+        # A sampler may be unable to repeat an epoch.
+        with self._generators.preserved(), contextlib.suppress(Exception):
             self._generators.load(self._states)
             batches = list(map(keys_in, itertools.islice(self._batches, count)))
             self._states = self._generators.states()
@@ -103,11 +110,17 @@ class SecondPass:
 
 
 class SamplerAttributes:
-    """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it shuffles."""
+    """Treats the attributes that a sampler changes while it draws as its state: a counter of epochs, or a list that it
+    shuffles.
+    """
 
     def __init__(self, samplers: list[Any]) -> None:
         found = with_samplers(*samplers)
-        self._own = [sampler for sampler in found if hasattr(sampler, "__dict__") and not type(sampler).__module__.startswith("torch.")]
+        self._own = [
+            sampler
+            for sampler in found
+            if hasattr(sampler, "__dict__") and not type(sampler).__module__.startswith("torch.")
+        ]
 
     def read(self, keys: Iterable[tuple[int, str]] | None = None) -> Attributes:
         if keys is None:
@@ -117,12 +130,17 @@ class SamplerAttributes:
     def can_rewind(self) -> bool:
         """A second pass would use up an iterator or a queue that a sampler keeps, by itself or for each class."""
         values = [value for sampler in self._own for value in vars(sampler).values()]
-        groups = [value.values() if isinstance(value, dict) else value for value in values if isinstance(value, (dict, list, tuple))]
+        groups = [
+            value.values() if isinstance(value, dict) else value
+            for value in values
+            if isinstance(value, (dict, list, tuple))
+        ]
         values += [next(iter(group), None) for group in groups]
         return not any(isinstance(value, (Iterator, collections.deque)) for value in values)
 
     def read_helpers(self) -> Attributes:
-        """Returns the single numbers that `write` cannot restore: those in a tensor, or in another object such as the data set.
+        """Returns the single numbers that `write` cannot restore: those in a tensor, or in another object such as the
+        data set.
 
         One checksum stands for the random generators that only such objects have.
         """
@@ -157,12 +175,21 @@ class SamplerAttributes:
     def preserved(self) -> Iterator[None]:
         before = self.read()
         yield
-        self.write({name: before[name] for name, value in self.read().items() if before.get(name) not in (None, value)})
+        self.write(
+            {name: before[name] for name, value in self.read().items() if before.get(name) not in (None, value)}
+        )
 
 
 def _numbers(value: object) -> Any:
-    """Returns a copy of a number, of indices, or of a dictionary of these. Arrays become lists. Other values give None."""
-    if isinstance(value, dict) and 0 < len(value) <= _MAX_GROUPS and all(isinstance(key, str) or is_numeric(key) for key in value):
+    """Returns a copy of a number, of indices, or of a dictionary of these.
+
+    Arrays become lists. Other values give None.
+    """
+    if (
+        isinstance(value, dict)
+        and 0 < len(value) <= _MAX_GROUPS
+        and all(isinstance(key, str) or is_numeric(key) for key in value)
+    ):
         groups = {key: _indices(group) for key, group in value.items()}
         return None if None in groups.values() else groups
     return _indices(value)

@@ -1,4 +1,7 @@
-"""Shares an `IterableDataset`. Every worker reads the same stream with the same seeds, and trains only its parts of it."""
+"""Shares an `IterableDataset`.
+
+Every worker reads the same stream with the same seeds, and trains only its parts of it.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ from paceline._data.prefetcher import loader_inside
 from paceline._data.samplers import SamplerAttributes, is_numeric, name_of_adaptive
 from paceline.errors import InvalidArgument
 
-# A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones again.
+# A worker keeps its latest windows, because it may have to train the parts of a lost worker. It reads older ones
+# again.
 _MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
 _MAX_EPOCHS = 3  # Epochs that a worker can read again.
 _COMPARED = 8  # Samples that the workers compare.
@@ -39,7 +43,9 @@ _thread = threading.local()  # A loader's forked processes inherit it.
 
 def is_stream(loader: object) -> bool:
     """A sampler without a length may be endless, so its loader is a stream too."""
-    return isinstance(loader, DataLoader) and (isinstance(loader.dataset, IterableDataset) or length_of(loader) is None)
+    return isinstance(loader, DataLoader) and (
+        isinstance(loader.dataset, IterableDataset) or length_of(loader) is None
+    )
 
 
 def is_reading() -> bool:
@@ -49,14 +55,18 @@ def is_reading() -> bool:
 
 class _Batches(IterableDataset[Any]):
     def __init__(self, source: Any) -> None:
-        self.source = copy.copy(source)  # The copy keeps its `__iter__` when the session takes over that of the original.
+        # The copy keeps its `__iter__` when the session takes over that of the original.
+        self.source = copy.copy(source)
 
     def __iter__(self) -> Iterator[Any]:
         yield from self.source
 
 
 def wrapped(source: object) -> DataLoader[Any]:
-    """Returns a loader whose ready-made batches are those of any object that wraps a loader. That object may read ahead."""
+    """Returns a loader whose ready-made batches are those of any object that wraps a loader.
+
+    That object may read ahead.
+    """
     return DataLoader(_Batches(source), batch_size=None, collate_fn=lambda batch: batch)
 
 
@@ -71,7 +81,10 @@ class _Pickler(pickle.Pickler):
 
 
 def _pack(samples: list[Any]) -> list[Any]:
-    """Pickles each sample. So a stream may reuse its buffers, `collate_fn` may change a sample, and no sample holds shared memory."""
+    """Pickles each sample.
+
+    So a stream may reuse its buffers, `collate_fn` may change a sample, and no sample holds shared memory.
+    """
     packed: list[Any] = []
     for sample in samples:
         try:
@@ -83,16 +96,21 @@ def _pack(samples: list[Any]) -> list[Any]:
 
 
 def _unpack(samples: list[Any]) -> list[Any]:
-    return [pickle.loads(packed) if isinstance(packed, bytes) else packed[0] for packed in samples]  # This worker has pickled them itself.
+    # This worker has pickled them itself.
+    return [pickle.loads(packed) if isinstance(packed, bytes) else packed[0] for packed in samples]
 
 
 class _Attributes:
-    """Treats what a data set changes while it is read as its state: a counter, or the order of a list that it shuffles."""
+    """Treats what a data set changes while it is read as its state: a counter, or the order of a list that it
+    shuffles.
+    """
 
     def __init__(self, dataset: object) -> None:
         self.changed: set[str] = set()  # Numbers that reading has changed. The others may differ between machines.
         own = getattr(dataset, "__dict__", {})
-        self._lists = {name: list(value) for name, value in own.items() if type(value) is list and len(value) <= _MAX_LIST}
+        self._lists = {
+            name: list(value) for name, value in own.items() if type(value) is list and len(value) <= _MAX_LIST
+        }
 
     def numbers(self, dataset: object) -> dict[str, Any]:
         return {name: value for name, value in getattr(dataset, "__dict__", {}).items() if type(value) is int}
@@ -112,7 +130,8 @@ class _Attributes:
                 vars(dataset)[name] = value
             elif isinstance(value, list) and name in self._lists and len(value) == len(first := self._lists[name]):
                 wanted, own = [first[place] for place in value], vars(dataset).get(name)
-                if not isinstance(own, list) or list(map(id, own)) != list(map(id, wanted)):  # The script may share the list.
+                # The script may share the list.
+                if not isinstance(own, list) or list(map(id, own)) != list(map(id, wanted)):
                     vars(dataset)[name] = wanted
 
 
@@ -133,7 +152,8 @@ class _Epoch:
     skipped: int = 0  # Windows that earlier epochs have taken from the same loop.
     missing: int = 0  # Batches that the short last windows of earlier epochs have lacked.
     earlier_batches: int = 0  # Batches that the run has trained in the earlier loops.
-    first_states: list[Any] | None = None  # Generator states with which the first loop has started persistent processes.
+    # Generator states with which the first loop has started persistent processes.
+    first_states: list[Any] | None = None
     foreign_seeds: int = 0
     attributes: dict[str, Any] | None = None  # The data set's attributes at the start.
     label: int | None = None  # Argument of `set_epoch` at the start.
@@ -164,19 +184,27 @@ class _Cursor:
             self.size -= self.windows.popleft().size
 
     def can_reach(self, key: tuple[int, int], index: int) -> bool:
-        return key == self.key and index >= self.count - len(self.windows) and (index < self.count or self.batches is not None)
+        return (
+            key == self.key
+            and index >= self.count - len(self.windows)
+            and (index < self.count or self.batches is not None)
+        )
 
 
 class Stream(Seeds):
-    """Does for an `IterableDataset` what `Order` and `Reader` do for a data set with indices. A batch is a list of pickled samples.
+    """Does for an `IterableDataset` what `Order` and `Reader` do for a data set with indices.
 
-    The stream draws from a private copy of the generators, which travels with the replica. It is opened when the first batch of an epoch
-    is needed, so it sees the script's `set_epoch`. Only the samples that this worker trains are collated.
+    A batch is a list of pickled samples.
+
+    The stream draws from a private copy of the generators, which travels with the replica. It is opened when the first
+    batch of an epoch is needed, so it sees the script's `set_epoch`. Only the samples that this worker trains are
+    collated.
 
     Attributes
     ----------
     batch_size
-        Samples in a batch, or 0 if the batches come ready-made, and cannot be divided. Such a batch is a list of one item.
+        Samples in a batch, or 0 if the batches come ready-made, and cannot be divided. Such a batch is a list of one
+        item.
     """
 
     depth = 0  # It needs no guess of the steps that follow.
@@ -185,13 +213,18 @@ class Stream(Seeds):
 
     def __init__(self, loader: DataLoader[Any], accumulation: int = 1, limit: int | None = None) -> None:
         super().__init__(loader)
-        self._original, self._loader = loader, copy.copy(loader)  # The copy has the class that the script has given it.
+        # The copy has the class that the script has given it.
+        self._original, self._loader = loader, copy.copy(loader)
         self.batch_size = (loader.batch_size or 0) if type(self._loader).__iter__ is DataLoader.__iter__ else 0
         self.accumulation = accumulation
         self.processes = loader.num_workers
-        self.shuffles = self.processes > 0  # The processes get their seeds from the generator. Without them, reading settles that.
-        sources = [loader.dataset] if isinstance(loader.dataset, IterableDataset) else [loader.batch_sampler, loader.sampler]
-        self.adaptive = "" if self.processes else name_of_adaptive(*sources)  # A loader's processes read ahead in the script alone too.
+        # The processes get their seeds from the generator. Without them, reading settles that.
+        self.shuffles = self.processes > 0
+        sources = (
+            [loader.dataset] if isinstance(loader.dataset, IterableDataset) else [loader.batch_sampler, loader.sampler]
+        )
+        # A loader's processes read ahead in the script alone too.
+        self.adaptive = "" if self.processes else name_of_adaptive(*sources)
         self._limit = limit or ENDLESS
         self._generators = Generators(loader, loader.dataset)
         self._attributes = _Attributes(loader.dataset)
@@ -201,7 +234,9 @@ class Stream(Seeds):
         self._probes: list[Any] = []  # First batches of two reads with a fixed seed.
         self._consumed: list[Any] = []  # Batches that the probes took from a stream that can be read only once.
         self._kept: Processes | None = None  # Persistent processes that `_cursor` reads from.
-        self.persistence = persistence_of(loader_inside(loader.dataset.source) if isinstance(loader.dataset, _Batches) else loader)
+        self.persistence = persistence_of(
+            loader_inside(loader.dataset.source) if isinstance(loader.dataset, _Batches) else loader
+        )
         if self.persistence and not loader.persistent_workers:
             self.persistence.distrust("the run must begin further loops over the object that wraps it")
 
@@ -209,7 +244,9 @@ class Stream(Seeds):
     def length(self) -> int:
         """Batches in the epoch. It is ENDLESS until the end of the stream is in sight."""
         epoch = self._epochs[-1]
-        return min(self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation))
+        return min(
+            self._limit, ENDLESS if epoch.end is None else max(1, epoch.length - epoch.skipped * self.accumulation)
+        )
 
     def batches_before(self, first_step: int) -> int:
         """Returns the batches of all earlier epochs. `first_step` is the step with which this epoch has begun."""
@@ -224,8 +261,14 @@ class Stream(Seeds):
         if take_over(self._original):
             self.note_other_loop()
         samplers = [self._loader.sampler, self._loader.batch_sampler]
-        own = [candidate for owner in (self._loader.dataset, *samplers) for candidate in (owner, *getattr(owner, "__dict__", {}).values())]
-        may_run_dry = any(isinstance(candidate, Iterator) or hasattr(type(candidate), "get_nowait") for candidate in own)
+        own = [
+            candidate
+            for owner in (self._loader.dataset, *samplers)
+            for candidate in (owner, *getattr(owner, "__dict__", {}).values())
+        ]
+        may_run_dry = any(
+            isinstance(candidate, Iterator) or hasattr(type(candidate), "get_nowait") for candidate in own
+        )
         probes = self._probes = self._probe() + self._probe()
         if not probes:
             raise InvalidArgument("the loader's stream gives no batch", "check its files, and drop_last")
@@ -233,7 +276,10 @@ class Stream(Seeds):
             self._consumed, self._probes = probes, probes[:1]
 
     def note_other_loop(self) -> None:
-        """The script has begun a loop that is no epoch of this training. Alone, that loop moves persistent processes on."""
+        """The script has begun a loop that is no epoch of this training.
+
+        Alone, that loop moves persistent processes on.
+        """
         if self.persistence:
             self.persistence.distrust("the script also reads it outside the steps of this training")
 
@@ -245,7 +291,10 @@ class Stream(Seeds):
         return self._probes[0]
 
     def window(self, index: int) -> list[Any]:
-        """Returns the batches of a step of the epoch, and none after its end. A negative index names a step of an earlier epoch."""
+        """Returns the batches of a step of the epoch, and none after its end.
+
+        A negative index names a step of an earlier epoch.
+        """
         if not self._epochs[-1].skipped:
             self._epochs[-1].foreign_seeds = self.foreign_seeds
         for epoch in reversed(self._epochs):
@@ -266,23 +315,37 @@ class Stream(Seeds):
         """The cursor stays open, because under a policy the script's next loop may go on with it."""
 
     def begins_alike(self) -> bool:
-        """Says whether the epoch's first window is still the same. If not, the stream follows the training, and reading ahead changes it.
+        """Says whether the epoch's first window is still the same.
+
+        If not, the stream follows the training, and reading ahead changes it.
 
         Call it after the script's loop, because two open loops over one stream may share a file.
         """
         cursor, epoch = self._cursor, copy.copy(self._epochs[-1])
         is_repeatable = not self._consumed and self._probes[0] == self._probes[-1]
-        if not (self.adaptive and is_repeatable and cursor and cursor.first and cursor.key == (epoch.token, epoch.foreign_seeds)):
+        if not (
+            self.adaptive
+            and is_repeatable
+            and cursor
+            and cursor.first
+            and cursor.key == (epoch.token, epoch.foreign_seeds)
+        ):
             return True
         if (epoch.number + 1).bit_count() > 1:  # Opening a stream may be slow, so the pauses double.
             return True
         first, cursor.first = cursor.first, None
-        with self._labelled(epoch.label), SamplerAttributes([self._loader.sampler, self._loader.batch_sampler]).preserved():
+        with (
+            self._labelled(epoch.label),
+            SamplerAttributes([self._loader.sampler, self._loader.batch_sampler]).preserved(),
+        ):
             again = self._reach(self._open(epoch, copy.copy(self._loader.dataset)), epoch, 0)
         return again is not None and again.batches == first
 
     def look_for_end(self, steps: int) -> None:
-        """Finds out whether the epoch ends after `steps`. The script may have called `set_epoch` for the next one already."""
+        """Finds out whether the epoch ends after `steps`.
+
+        The script may have called `set_epoch` for the next one already.
+        """
         with self._labelled(self._epochs[-1].label):
             self.window(steps)
 
@@ -305,8 +368,12 @@ class Stream(Seeds):
         if self._cursor:
             self._cursor.batches = None
         self._cursor, self._replay, epoch.steps = None, self._cursor, steps
-        following = _Epoch(mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing)
-        following.earlier_batches = epoch.earlier_batches + epoch.skipped * self.accumulation + min(steps * self.accumulation, self.length)
+        following = _Epoch(
+            mix_seed(epoch.token, epoch.foreign_seeds, steps), states, epoch.number + 1, missing=missing
+        )
+        following.earlier_batches = (
+            epoch.earlier_batches + epoch.skipped * self.accumulation + min(steps * self.accumulation, self.length)
+        )
         if self._loader.persistent_workers:
             following.first_states = epoch.first_states or self._states_at_start(epoch)
         self._epochs.append(following)
@@ -322,15 +389,26 @@ class Stream(Seeds):
             "shuffles": self.shuffles,
             "changed": sorted(self._attributes.changed),
             # A worker that does not read this epoch needs what the data set has after it, or before it.
-            "attributes": own.end[1] if own.end else self._attributes.read(self._loader.dataset) if own.attributes is None else {},
+            "attributes": own.end[1]
+            if own.end
+            else self._attributes.read(self._loader.dataset)
+            if own.attributes is None
+            else {},
         }
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
-        own, self._epochs = self._epochs[-1], collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
+        own, self._epochs = (
+            self._epochs[-1],
+            collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS),
+        )
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
         self.shuffles |= bool(received.get("shuffles"))
         self._attributes.changed |= set(map(str, received["changed"]))
-        if self._cursor and self._cursor.key == (new.token, new.foreign_seeds) and (own.end or not new.end or self._consumed or self._kept):
+        if (
+            self._cursor
+            and self._cursor.key == (new.token, new.foreign_seeds)
+            and (own.end or not new.end or self._consumed or self._kept)
+        ):
             new.length, new.end = (own.length, own.end) if own.end else (new.length, new.end)  # This worker reads on.
         else:
             self._cursor = None
@@ -349,7 +427,9 @@ class Stream(Seeds):
             return self._reach(self._cursor, epoch, index)
         if self._consumed:
             self.has_lost_samples = True
-            logger.warning("paceline: some samples of a lost worker are not trained, because the stream cannot be read again")
+            logger.warning(
+                "paceline: some samples of a lost worker are not trained, because the stream cannot be read again"
+            )
             return None
         with self._labelled(epoch.label):
             if not (self._replay and self._replay.can_reach(key, index)):
@@ -399,9 +479,13 @@ class Stream(Seeds):
     def _private_loader(self, dataset: Any, is_persistent: bool = False) -> DataLoader[Any]:
         loader = copy.copy(self._loader)
         # DataLoader refuses most changes once it is made.
-        vars(loader).update(dataset=dataset, persistent_workers=is_persistent, in_order=True, pin_memory=False, _iterator=None)
+        vars(loader).update(
+            dataset=dataset, persistent_workers=is_persistent, in_order=True, pin_memory=False, _iterator=None
+        )
         if self.batch_size:
-            vars(loader).update(collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last))
+            vars(loader).update(
+                collate_fn=_pack, batch_sampler=BatchSampler(loader.sampler, self.batch_size, loader.drop_last)
+            )
         return loader
 
     def _persistent_batches(self, processes: Processes, epoch: _Epoch) -> Iterator[list[Any]]:
@@ -420,7 +504,10 @@ class Stream(Seeds):
 
     def _probe(self) -> list[Any]:
         dataset = self._loader.dataset
-        before, samplers = self._attributes.read(dataset), SamplerAttributes([self._loader.sampler, self._loader.batch_sampler])
+        before, samplers = (
+            self._attributes.read(dataset),
+            SamplerAttributes([self._loader.sampler, self._loader.batch_sampler]),
+        )
         with self._labelled(0), self._reading(dataset), samplers.preserved():
             self._generators.seed(0)
             batches = list(itertools.islice(self._batches(dataset), 1))
@@ -436,7 +523,9 @@ class Stream(Seeds):
                 yield
         finally:
             _thread.is_reading = False
-        self._attributes.changed |= {name for name, value in self._attributes.numbers(dataset).items() if before.get(name, value) != value}
+        self._attributes.changed |= {
+            name for name, value in self._attributes.numbers(dataset).items() if before.get(name, value) != value
+        }
 
     def _label(self) -> int | None:
         label = getattr(self._loader.dataset, "epoch", None) if hasattr(self._loader.dataset, "set_epoch") else None

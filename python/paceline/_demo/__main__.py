@@ -52,7 +52,11 @@ _WAYS = [
         run_options=("--sync", "bsp"),
         possible_speedup=len(_UNEQUAL) / max(_UNEQUAL),
     ),
-    Way("ElasticBSP", "The fast workers take more quarters, and all meet where they wait least.", run_options=("--sync", "elastic_bsp")),
+    Way(
+        "ElasticBSP",
+        "The fast workers take more quarters, and all meet where they wait least.",
+        run_options=("--sync", "elastic_bsp"),
+    ),
     Way(
         "default with faults",
         "The workers split each batch. Two stall for 2 of every 6 seconds, and a third one is killed.",
@@ -65,7 +69,10 @@ _WAYS = [
 def main(request: Request) -> None:
     data = _find_data(request.data)
     if not importlib.util.find_spec("torch"):
-        raise NotFound(f"the demo needs PyTorch, and {sys.executable} lacks it", "activate your environment, or type: pip install torch")
+        raise NotFound(
+            f"the demo needs PyTorch, and {sys.executable} lacks it",
+            "activate your environment, or type: pip install torch",
+        )
     if not (Path(__file__).parents[1] / "libpaceline_worker.so").exists():
         raise NotFound("this build cannot train scripts", "type `make build`, and use build/release/bin/paceline")
     _say(_conditions(request, data))
@@ -94,14 +101,18 @@ def _find_data(given: str) -> Path | None:
     folder = Path(given or _INSTALLED_DATA).absolute()
     missing = [name for name in _DATA_FILES if not (folder / name).is_file()]
     if missing and given:
-        raise InvalidArgument(f"{folder} has no {missing[0]}", "name the folder of Fashion-MNIST, or leave this option out", "--data")
+        raise InvalidArgument(
+            f"{folder} has no {missing[0]}", "name the folder of Fashion-MNIST, or leave this option out", "--data"
+        )
     return None if missing else folder
 
 
 def _conditions(request: Request, data: Path | None) -> str:
     """Says what the reader must know to judge the table."""
     fast, slow = request.step_floor_ms, request.step_floor_ms * max(_UNEQUAL)
-    source = "Fashion-MNIST" if data else "generated data. `apt-get install dataset-fashion-mnist` installs real images"
+    source = (
+        "Fashion-MNIST" if data else "generated data. `apt-get install dataset-fashion-mnist` installs real images"
+    )
     return (
         "All workers run on this machine, and their speeds are emulated.\n"
         f"A whole batch takes at least {fast} ms on three workers, and {slow} ms on the fourth.\n"
@@ -115,8 +126,20 @@ def _train(request: Request, way: Way, data: Path | None) -> Curve:
     floors = ",".join(str(request.step_floor_ms * factor) for factor in way.slowness)
     with tempfile.TemporaryDirectory(prefix="paceline-demo-") as scratch:
         curve = Path(scratch, "curve.json")
-        command = [environment.program(), "run", f"--workers={len(way.slowness)}", f"--step-floor-ms={floors}", *way.run_options]
-        command += [_SCRIPT, f"--curve={curve}", f"--images={request.images}", f"--epochs={request.epochs}", *way.script_options]
+        command = [
+            environment.program(),
+            "run",
+            f"--workers={len(way.slowness)}",
+            f"--step-floor-ms={floors}",
+            *way.run_options,
+        ]
+        command += [
+            _SCRIPT,
+            f"--curve={curve}",
+            f"--images={request.images}",
+            f"--epochs={request.epochs}",
+            *way.script_options,
+        ]
         if data:
             command.append(f"--data={data}")
         variables = environment.variables(OMP_NUM_THREADS="1", CUDA_VISIBLE_DEVICES="")
@@ -140,7 +163,9 @@ def _table(curves: dict[str, Curve]) -> str:
         seconds, accuracy = curves[way.name][-1]
         rows.append((way.name, f"{seconds:.1f} s", f"{100 * accuracy:.1f} %", _speedup(way, seconds, seconds_alone)))
     widths = [max(map(len, column)) for column in zip(*rows)]
-    return "\n".join("   ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:3], widths[1:3]), row[3]]) for row in rows)
+    return "\n".join(
+        "   ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:3], widths[1:3]), row[3]]) for row in rows
+    )
 
 
 if __name__ == "__main__":

@@ -55,7 +55,9 @@ probe = copy.deepcopy(model)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * len(loader))
 
-model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
+model, optimizer, loader, scheduler = paceline.prepare(
+    model, optimizer, loader, scheduler, depends_on_iteration_count=False
+)
 
 
 def imitate_faults(seconds: float) -> None:

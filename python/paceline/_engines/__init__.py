@@ -1,1 +1,4 @@
-"""The clients of both engines: `lockstep.py`, and `policy.py` for the parameter server. Each implements `_base.backend.Backend`."""
+"""The clients of both engines: `lockstep.py`, and `policy.py` for the parameter server.
+
+Each implements `_base.backend.Backend`.
+"""

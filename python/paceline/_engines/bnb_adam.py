@@ -1,6 +1,7 @@
 """Reads the Adam optimizers of bitsandbytes, so that the servers' AdamW can stand in for them.
 
-They differ from it only in how they store their moments: in 8 bits, or in paged memory. Those called Adam decouple the weight decay too.
+They differ from it only in how they store their moments: in 8 bits, or in paged memory. Those called Adam decouple the
+weight decay too.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ def is_adam(optimizer: object) -> bool:
 
 
 def other_options(optimizer: Any) -> list[str]:
-    """Returns the names of the options that change the update, such as `percentile_clipping` or a rate for a single parameter."""
+    """Returns the names of the options that change the update, such as `percentile_clipping` or a rate for a single
+    parameter.
+    """
     optimizer.check_overrides()
     return [
         key
@@ -44,6 +47,9 @@ def _moment(state: dict[str, Any], number: int) -> torch.Tensor:
     stored: torch.Tensor = state[f"state{number}"].cpu()
     if stored.dtype != torch.uint8:
         return stored
-    table, scales = state[f"qmap{number}"].cpu(), state[f"absmax{number}" if "absmax1" in state else f"max{number}"].cpu()
+    table, scales = (
+        state[f"qmap{number}"].cpu(),
+        state[f"absmax{number}" if "absmax1" in state else f"max{number}"].cpu(),
+    )
     block = 1 << ((stored.numel() - 1) // len(scales)).bit_length()
     return torch.mul(table[stored.int()], scales.repeat_interleave(block)[: stored.numel()].view(stored.shape))

@@ -1,4 +1,7 @@
-"""All-reduces the gradients of exact steps through torch.distributed. The coordinator still decides whether a sum counts."""
+"""All-reduces the gradients of exact steps through torch.distributed.
+
+The coordinator still decides whether a sum counts.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,8 @@ from paceline._state.bulk import positions_by
 from paceline._state.norms import Norm
 from paceline._state.tensors import FlatModel, FlatView
 
-# Numbers in one all-reduce, of a large and of a small model. All workers cut alike, whenever their gradients are ready.
+# Numbers in one all-reduce, of a large and of a small model. All workers cut alike, whenever their gradients are
+# ready.
 _SEGMENT, _LEAST_SEGMENT = 1 << 21, 1 << 18
 
 
@@ -40,7 +44,9 @@ class TypedView(FlatView):
         for dtype in dict.fromkeys(types):
             is_member = [False] * model.buffer_count + [other == dtype for other in types]
             shapes = [shape if belongs else torch.Size([0]) for shape, belongs in zip(model.shapes, is_member)]
-            self.parts[dtype] = FlatView(shapes, buffers.new_empty(sum(shape.numel() for shape in shapes), dtype=dtype))
+            self.parts[dtype] = FlatView(
+                shapes, buffers.new_empty(sum(shape.numel() for shape in shapes), dtype=dtype)
+            )
         self._homes = [own] * model.buffer_count + [self.parts[dtype] for dtype in types]
         self.vector, self.offsets = buffers, model.offsets
         self.views = [home.views[index] for index, home in enumerate(self._homes)]
@@ -55,18 +61,24 @@ class TypedView(FlatView):
             home.store(indices, [tensors[position] for position in positions], scale)
 
     def _by_home(self, bucket: tuple[int, ...]) -> list[tuple[FlatView, list[int], list[int]]]:
-        """Returns each vector that has tensors of the bucket, with their indices in the model and their positions in the bucket."""
+        """Returns each vector that has tensors of the bucket, with their indices in the model and their positions in
+        the bucket.
+        """
         if bucket not in self._shares:
             groups = positions_by(self._homes[index] for index in bucket)
-            self._shares[bucket] = [(self._homes[bucket[group[0]]], [bucket[position] for position in group], group) for group in groups]
+            self._shares[bucket] = [
+                (self._homes[bucket[group[0]]], [bucket[position] for position in group], group) for group in groups
+            ]
         return self._shares[bucket]
 
 
 class CollectiveExchange:
-    """An `Exchange` through a scratch copy on the group's device. Its vector ends after the buffers, and `flat` takes the gradients.
+    """An `Exchange` through a scratch copy on the group's device.
 
-    The workers first add up their weights, and then send their shares of the mean. So no sum overflows in 16 bits, and no division
-    follows the last all-reduce.
+    Its vector ends after the buffers, and `flat` takes the gradients.
+
+    The workers first add up their weights, and then send their shares of the mean. So no sum overflows in 16 bits, and
+    no division follows the last all-reduce.
 
     Invariant: the backend writes only to that copy, and nobody reads it without a commit. Any other outcome ends the group.
     """
@@ -92,7 +104,8 @@ class CollectiveExchange:
             self._queued.append(segment)
             self._advance()
         if offset == 0:
-            self._head = self.vector.double()  # A mask may hold the lowest float32, whose sum would overflow in that type.
+            # A mask may hold the lowest float32, whose sum would overflow in that type.
+            self._head = self.vector.double()
             self._queued.append(self._head)
             self._engine.offer(weight, math.hypot(*map(float, self._norms)))
         self._advance()
@@ -116,7 +129,10 @@ class CollectiveExchange:
         for part in self.flat.parts.values():
             for end in range(len(part.vector), 0, -size):
                 begin = max(0, end - size)
-                yield self._header + model.offsets[bisect.bisect_right(part.offsets, begin) - 1], part.vector[begin:end]
+                yield (
+                    self._header + model.offsets[bisect.bisect_right(part.offsets, begin) - 1],
+                    part.vector[begin:end],
+                )
 
     def _reset(self) -> None:
         self._unsent = list(self._segments)
@@ -140,7 +156,9 @@ class CollectiveExchange:
                 self._share = self._weight / total if total else 0.0
             while group.backend and self._share is not None and self._queued:
                 values = self._queued.pop(0)
-                group.calls.append(group.backend.allreduce([values.mul_(self._share) if self._share else values.zero_()]))
+                group.calls.append(
+                    group.backend.allreduce([values.mul_(self._share) if self._share else values.zero_()])
+                )
             if group.backend and not self._queued and group.is_idle():
                 return 0
         except RuntimeError as error:

@@ -1,4 +1,7 @@
-"""Forms and ends a process group of torch.distributed. It is separate from the script's own groups, and no call waits for a peer."""
+"""Forms and ends a process group of torch.distributed.
+
+It is separate from the script's own groups, and no call waits for a peer.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,8 @@ from paceline import _compat
 _distributed: Any = torch.distributed  # Its classes depend on the build.
 _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
 _NCCL2_SINCE = "2.15.0.dev0"  # First version of PyTorch whose default is ProcessGroupNCCL2.
-_TIMEOUT = datetime.timedelta(minutes=10)  # Time until a dead group is freed. The coordinator enforces the deadlines of a step.
+# Time until a dead group is freed. The coordinator enforces the deadlines of a step.
+_TIMEOUT = datetime.timedelta(minutes=10)
 _CONNECT_TIMEOUT = datetime.timedelta(seconds=30)  # The coordinator gives up a forming group after the same time.
 _DIAL_SECONDS = 3
 _POLL_SECONDS = 0.002
@@ -67,12 +71,14 @@ def _is_built(backend: str) -> bool:
 def _device_backend(own: Invitation, store: Any, device: torch.device) -> Any:
     """Constructs the public class that `init_process_group` would choose.
 
-    That function and `new_group` need the process's default group. It belongs to the script, whose samplers and frameworks read its size.
+    That function and `new_group` need the process's default group. It belongs to the script, whose samplers and
+    frameworks read its size.
     """
     if own.backend != "NCCL" or not _uses_nccl2():
         return getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
-    # This class connects in its constructor, so `Group._abort` has no object yet. `lazy_init` would not help, because `abort` sees only
-    # a communicator that has connected. But PyTorch aborts a non-blocking communicator itself, if it has not connected in time.
+    # This class connects in its constructor, so `Group._abort` has no object yet. `lazy_init` would not help, because
+    # `abort` sees only a communicator that has connected. But PyTorch aborts a non-blocking communicator itself, if it
+    # has not connected in time.
     options = _compat.non_blocking_nccl_options(_CONNECT_TIMEOUT)
     backend = _distributed.ProcessGroupNCCL2(store, own.rank, own.size, options, device)
     backend.set_timeout(_TIMEOUT)
@@ -88,9 +94,11 @@ def _uses_nccl2() -> bool:
 
 
 def _configure_nccl(own: Invitation) -> None:
-    os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"  # `wait` then raises each error, and no watchdog stalls or ends the process.
+    # `wait` then raises each error, and no watchdog stalls or ends the process.
+    os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"
     os.environ["NCCL_RUNTIME_CONNECT"] = "0"  # Otherwise the first large call waits until all peers have connected.
-    # NCCL chooses its interface once for the whole process. So it gets loopback only if no later group can have another machine.
+    # NCCL chooses its interface once for the whole process. So it gets loopback only if no later group can have
+    # another machine.
     if own.is_local and not own.may_spread and not os.environ.get("PACELINE_CLUSTER"):
         os.environ.setdefault("NCCL_SOCKET_IFNAME", "lo")
 
@@ -98,8 +106,9 @@ def _configure_nccl(own: Invitation) -> None:
 class Group:
     """One thread forms the group, and tests it with a small all-reduce. Another one aborts and frees it after `close`.
 
-    `invitation` returns the newest invitation. The three callbacks tell the run the store's port, that the group is proven,
-    or a problem. `backend` is None until the group is proven. Its user sets `has_outcome`, which says whether the open exchange is over.
+    `invitation` returns the newest invitation. The three callbacks tell the run the store's port, that the group is
+    proven, or a problem. `backend` is None until the group is proven. Its user sets `has_outcome`, which says whether
+    the open exchange is over.
     """
 
     def __init__(
@@ -152,7 +161,8 @@ class Group:
             self._abort()
         former.join()
         self._closed.wait()
-        # Gloo cannot abort. The member with the fewest calls ends first, and its closed sockets end the calls of the others.
+        # Gloo cannot abort. The member with the fewest calls ends first, and its closed sockets end the calls of the
+        # others.
         while not all(call.is_completed() for call in self.calls):
             threading.Event().wait(10 * _POLL_SECONDS)
         self.backend, self._formed, self.calls = None, None, []
@@ -208,12 +218,17 @@ class Group:
         else:
             listener = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
         port = listener.getsockname()[1]
-        store = _distributed.TCPStore(_LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach())
+        store = _distributed.TCPStore(
+            _LOOPBACK, port, is_master=True, wait_for_workers=False, master_listen_fd=listener.detach()
+        )
         self._on_store(port)
         return store, _LOOPBACK
 
     def _dial_store(self) -> tuple[Any, str]:
-        """Also returns this machine's address on the way there. Members on the store's machine learn theirs from the others."""
+        """Also returns this machine's address on the way there.
+
+        Members on the store's machine learn theirs from the others.
+        """
         self._await(lambda: (new := self._invitation()).id == self._own.id and new.port)
         newest = self._invitation()
         hosts, port = newest.hosts, newest.port

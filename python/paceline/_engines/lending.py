@@ -29,7 +29,11 @@ class LendingView(FlatView):
         self._means, self._lent = set(self._lent), {}
 
     def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        lent = {index for index in sorted(self._large.intersection(bucket)) if self._lend(index, tensors[bucket.index(index)], scale)}
+        lent = {
+            index
+            for index in sorted(self._large.intersection(bucket))
+            if self._lend(index, tensors[bucket.index(index)], scale)
+        }
         if lent:
             others = {index: tensor for index, tensor in zip(bucket, tensors) if index not in lent}
             bucket, tensors = list(others), list(others.values())
@@ -53,7 +57,11 @@ class LendingView(FlatView):
         return self.views[index]
 
     def _lend(self, index: int, tensor: torch.Tensor | None, scale: float) -> bool:
-        if tensor is not None and self._suits(index, tensor, scale) and self._library.paceline_lockstep_lend(*self._place(index, tensor)):
+        if (
+            tensor is not None
+            and self._suits(index, tensor, scale)
+            and self._library.paceline_lockstep_lend(*self._place(index, tensor))
+        ):
             self._lent[index] = tensor.detach()
             return True
         return False

@@ -49,7 +49,9 @@ from paceline.errors import InvalidArgument
 
 # Values of Action, MergeTask::Kind and Outcome in paceline/lockstep/worker.
 _Action = enum.IntEnum(
-    "_Action", "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT CALIBRATE SIT_OUT", start=0
+    "_Action",
+    "WAIT TRAIN RETURN BEHIND MERGE SNAPSHOT RESTORE OVER AUDIT BRIEF_SNAPSHOT RESULT_SNAPSHOT CALIBRATE SIT_OUT",
+    start=0,
 )
 _Task = enum.IntEnum("_Task", "ADOPT_ORIGIN ADOPT MERGE MOVE_BASE LOAD_BASE", start=0)
 _Outcome = enum.IntEnum("_Outcome", "WAIT MEAN VOID RESEND", start=0)
@@ -58,7 +60,8 @@ _SNAPSHOTS = (_Action.SNAPSHOT, _Action.BRIEF_SNAPSHOT, _Action.RESULT_SNAPSHOT)
 _PRECISIONS = {torch.float16: 1, torch.bfloat16: 2, torch.float32: 3}  # Values of `compression::Precision`.
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
-_POLL_SECONDS = 0.0003  # Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
+# Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
+_POLL_SECONDS = 0.0003
 
 
 class LockstepBackend:
@@ -88,7 +91,11 @@ class LockstepBackend:
         self._leave_group()
         model = replica.model
         description = dataclasses.asdict(self._settings) | dataclasses.asdict(enrollment)
-        description |= {"tensors": model.describe(), "untrained": model.frozen_hash(), "scales_loss": bool(replica.scalers)}
+        description |= {
+            "tensors": model.describe(),
+            "untrained": model.frozen_hash(),
+            "scales_loss": bool(replica.scalers),
+        }
         description["placement"] = Placement.of(model.devices())._asdict()
         description |= {"phase": enrollment.phase._asdict(), "auditing": enrollment.auditing._asdict()}
         self._is_scaled = any(scaler.is_enabled() for scaler in replica.scalers)
@@ -151,7 +158,10 @@ class LockstepBackend:
         )
 
     def _ask(self, question: Callable[[], int]) -> int:
-        """Calls `question` until the session has something to do. Meanwhile it makes the merges and snapshots that the run asks for."""
+        """Calls `question` until the session has something to do.
+
+        Meanwhile it makes the merges and snapshots that the run asks for.
+        """
         if self._is_over:  # The script has caught the end of the run, and goes on training.
             raise SystemExit
         self._replica.model.copier.wait()  # After a failed backward pass, a job may still write to the vector.
@@ -179,7 +189,9 @@ class LockstepBackend:
     def _snapshot(self, action: int) -> None:
         role = BaseRole(self._library.paceline_lockstep_base_role())
         weights = None if action == _Action.BRIEF_SNAPSHOT else self._replica.weights(self._create_buffer, role)
-        packed = self._replica.snapshot(self._position()["next_step"], self._create_buffer, is_brief=action != _Action.SNAPSHOT)
+        packed = self._replica.snapshot(
+            self._position()["next_step"], self._create_buffer, is_brief=action != _Action.SNAPSHOT
+        )
         is_base = role is BaseRole.SOURCE or self._replica.base.equals_model()
         self._library.paceline_lockstep_done(weights, packed, essential_bytes(packed), is_base)
 
@@ -209,11 +221,24 @@ class LockstepBackend:
         if action == _Action.OVER:
             self._is_over = True
             raise process.ending(self._settings.is_main_now, self._library.paceline_lockstep_ending)
-        reasons: dict[int, Reason] = {_Action.RETURN: Reason.COMPLETE, _Action.BEHIND: Reason.BEHIND, _Action.RESTORE: Reason.RESTORED}
-        orders: dict[int, Reason] = {_Action.AUDIT: Reason.AUDIT, _Action.CALIBRATE: Reason.CALIBRATE, _Action.SIT_OUT: Reason.SIT_OUT}
+        reasons: dict[int, Reason] = {
+            _Action.RETURN: Reason.COMPLETE,
+            _Action.BEHIND: Reason.BEHIND,
+            _Action.RESTORE: Reason.RESTORED,
+        }
+        orders: dict[int, Reason] = {
+            _Action.AUDIT: Reason.AUDIT,
+            _Action.CALIBRATE: Reason.CALIBRATE,
+            _Action.SIT_OUT: Reason.SIT_OUT,
+        }
         position = self._position()
         if action in orders:
-            return Pause(orders[action], position["next_step"], rule=PartRule(**position["rule"]), audit=_audit(**position["audit"]))
+            return Pause(
+                orders[action],
+                position["next_step"],
+                rule=PartRule(**position["rule"]),
+                audit=_audit(**position["audit"]),
+            )
         return Pause(reasons[action], position["next_step"], position["run_epoch"])
 
     def _position(self) -> dict[str, Any]:
@@ -280,12 +305,17 @@ class LockstepBackend:
             self._group_id, self._group = number, Group(first, device, invitation, on_store, on_formed, on_failed)
 
     def _use_group(self, number: int) -> None:
-        """Holds the scratch copy only while the steps use the group. A worker that takes over a part may need the memory."""
+        """Holds the scratch copy only while the steps use the group.
+
+        A worker that takes over a part may need the memory.
+        """
         if not self._group or number != self._group_id:
             self._collective = None
         elif not self._collective:
             try:
-                self._collective = CollectiveExchange(self, self._group, self._replica.model, self._group.device, self._is_scaled)
+                self._collective = CollectiveExchange(
+                    self, self._group, self._replica.model, self._group.device, self._is_scaled
+                )
             except RuntimeError as error:  # The device has no room for the scratch copy.
                 self._group.fail(error)
 
@@ -296,7 +326,9 @@ class LockstepBackend:
 
     def _begin_collective(self) -> tuple[CollectiveExchange, TypedView] | None:
         return (
-            (self._collective, self._collective.flat) if self._collective and self._library.paceline_lockstep_begin_collective() else None
+            (self._collective, self._collective.flat)
+            if self._collective and self._library.paceline_lockstep_begin_collective()
+            else None
         )
 
     def offer(self, weight: float, norm: float) -> None:
@@ -353,7 +385,9 @@ class LockstepBackend:
         self._leave_group()
         try:
             while not self._is_over:
-                self._is_over = self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
+                self._is_over = (
+                    self._ask(lambda: self._library.paceline_lockstep_finish(is_sound, has_failed)) == _Action.OVER
+                )
         finally:
             self._is_over = True
             self._library.paceline_lockstep_leave()

@@ -1,6 +1,7 @@
 """The back end of the parameter server. It calls the functions of paceline/python_bridge/policy.h.
 
-The run hands out the positions of one stream. Each step of the script has the same number of them, which is 1 for whole batches.
+The run hands out the positions of one stream. Each step of the script has the same number of them, which is 1 for
+whole batches.
 """
 
 from __future__ import annotations
@@ -56,9 +57,15 @@ def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
 
     def job() -> None:
         for chunk in chunks_of(tensors, model.offsets):
-            slices = (shard[max(0, chunk.start - start) : max(0, chunk.stop - start)] for shard, start in zip(shards, starts))
+            slices = (
+                shard[max(0, chunk.start - start) : max(0, chunk.stop - start)] for shard, start in zip(shards, starts)
+            )
             first, *others = filter(len, slices)
-            chunk.unpack(transfers.upload(torch.cat([first, *others]) if others else first, chunk.device, crossing_type(chunk.dtype, 1)))
+            chunk.unpack(
+                transfers.upload(
+                    torch.cat([first, *others]) if others else first, chunk.device, crossing_type(chunk.dtype, 1)
+                )
+            )
 
     model.copier.run(job, tensors)
 
@@ -78,7 +85,9 @@ def _check_repeatable(replica: Replica) -> None:
         fix = advice.choose("give the loader to paceline.prepare(), or leave out --code", "leave out --code")
         raise InvalidArgument("a gradient code needs a shared DataLoader", fix)
     if replica.scalers:
-        raise InvalidArgument("a gradient code cannot use a GradScaler, because the workers' scales differ", "leave out --code")
+        raise InvalidArgument(
+            "a gradient code cannot use a GradScaler, because the workers' scales differ", "leave out --code"
+        )
 
 
 def _shuffling_text(order: object) -> str:
@@ -94,8 +103,9 @@ def _shuffling_text(order: object) -> str:
 class PolicyBackend:
     """Joins the run when it is made. It is a `ServerBackend`.
 
-    The worker pushes the gradient of each part, and the servers apply it. A fast worker may get several parts of one step, and then
-    only the first one moves its schedulers. Under a gradient code, several workers compute a part with the same random numbers.
+    The worker pushes the gradient of each part, and the servers apply it. A fast worker may get several parts of one
+    step, and then only the first one moves its schedulers. Under a gradient code, several workers compute a part with
+    the same random numbers.
 
     Raises
     ------
@@ -123,7 +133,8 @@ class PolicyBackend:
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
         self._is_pushed = False  # Whether the servers have the gradient of the open window.
-        self._has_unreported_end = False  # Whether the script has ended a window without a step, and the run does not know that yet.
+        # Whether the script has ended a window without a step, and the run does not know that yet.
+        self._has_unreported_end = False
         self._is_over = False
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
         report_difference = functools.partial(self.report, Effect.DIFFERENCE)
@@ -141,7 +152,8 @@ class PolicyBackend:
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
-        if answer == _Answer.HOLD:  # The model has exact weights between two batches, but a code needs the same weights on all workers.
+        # The model has exact weights between two batches, but a code needs the same weights on all workers.
+        if answer == _Answer.HOLD:
             self._guard.compare()
             self._library.paceline_policy_done()
             answer = self._await_position(until)
@@ -157,7 +169,8 @@ class PolicyBackend:
             self._is_restored = False
             return Pause(Reason.RESTORED, reached)
         if answer == _Answer.TRAIN:
-            if part.step >= progress.step - progress.run_start:  # A part without samples moves the schedulers too, and pushes no rate.
+            # A part without samples moves the schedulers too, and pushes no rate.
+            if part.step >= progress.step - progress.run_start:
                 self._replica.skip_to(progress.run_start + part.step)
                 self._replica.step_groups = self._servers.hyperparameters()
             self._push.begin()
@@ -178,7 +191,8 @@ class PolicyBackend:
         if self._settings.code:  # The lease also has the partitions of other workers.
             return
         last, most = after.parts[0], self._enrollment.reads_ahead + 2
-        if self._settings.policy == "bsp" and self._step_positions > 1:  # It leases one step at a time, in the order of the ranks.
+        # It leases one step at a time, in the order of the ranks.
+        if self._settings.policy == "bsp" and self._step_positions > 1:
             yield from (self._assignment(last._replace(step=step)) for step in itertools.count(last.step + 1))
         batches = (c_uint64 * (2 * most))()
         while True:  # The run leases more batches while the loader reads.
@@ -230,8 +244,10 @@ class PolicyBackend:
         description = dataclasses.asdict(settings) | {
             "tensors": servers.describe(),
             "untrained": model.frozen_hash(),
-            "epoch_positions": self._step_positions * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
-            "last_step": self._last_step or self._replica.schedule_end or 0,  # All workers meet there, even if the schedule counts epochs.
+            "epoch_positions": self._step_positions
+            * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
+            # All workers meet there, even if the schedule counts epochs.
+            "last_step": self._last_step or self._replica.schedule_end or 0,
             "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,
@@ -250,21 +266,29 @@ class PolicyBackend:
             "training_bytes": 0,  # The servers hold the optimizer's state.
         }
         problem = ctypes.create_string_buffer(1000)
-        if self._library.paceline_policy_join(json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)):
+        if self._library.paceline_policy_join(
+            json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)
+        ):
             raise InvalidArgument(problem.value.decode(errors="replace"))
 
     def _adopt_start(self) -> None:
-        """The stream begins where the run's first script began. This script may have begun elsewhere, from a file of its own."""
+        """The stream begins where the run's first script began.
+
+        This script may have begun elsewhere, from a file of its own.
+        """
         text = ctypes.create_string_buffer(_MAX_START + 1)
         self._library.paceline_policy_start(text, len(text))
         try:
             start = json.loads(text.value)
             step, epoch, epoch_step = int(start["step"]), int(start["epoch"]), int(start.get("epoch_step", 0))
             if isinstance(order := self._replica.order, Order) and start.get("shuffling"):
-                order.share(epoch, state.load(state.unpack(io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"]))))))
+                order.share(
+                    epoch, state.load(state.unpack(io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"])))))
+                )
         except Exception:  # Bytes from a peer can make the parsers raise anything.
             raise InvalidArgument(
-                f"the run has begun at {text.value!r:.80}", "use the same script and version of Paceline on all machines"
+                f"the run has begun at {text.value!r:.80}",
+                "use the same script and version of Paceline on all machines",
             ) from None
         progress = self._replica.progress
         if not self._enrollment.epoch_steps:
@@ -273,7 +297,8 @@ class PolicyBackend:
             return
         epoch_start = step - epoch_step + (progress.epoch - epoch) * self._enrollment.epoch_steps
         if (step, epoch_start) != (progress.run_start, progress.epoch_start):
-            # The script has resumed by its epoch alone, and its schedulers have counted the steps of the earlier epochs.
+            # The script has resumed by its epoch alone, and its schedulers have counted the steps of the earlier
+            # epochs.
             if progress.step == step and progress.epoch != epoch:
                 progress.step = progress.updates = epoch_start
             progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
@@ -301,16 +326,23 @@ class PolicyBackend:
             # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9) if self._settings.code else 1
             groups = self._servers.with_skipped(self._replica.step_groups, lambda parameter: parameter.grad is None)
-            self._end_step(groups if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight)
+            self._end_step(
+                groups if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight
+            )
         self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
     def _skip(self) -> None:
         self._push.skip()
-        self._end_step(self._servers.with_skipped([config | {"lr": 0.0} for config in self._servers.configs], lambda _: True), weight=0)
+        self._end_step(
+            self._servers.with_skipped([config | {"lr": 0.0} for config in self._servers.configs], lambda _: True),
+            weight=0,
+        )
 
     def _end_step(self, groups: list[dict[str, Any]], weight: float) -> None:
-        self._library.paceline_policy_end_step(json.dumps(groups).encode(), weight, self._push.max_norm, self._push.max_value)
+        self._library.paceline_policy_end_step(
+            json.dumps(groups).encode(), weight, self._push.max_norm, self._push.max_value
+        )
 
     def _end_lap(self, stays_in_loop: bool) -> None:
         """The script has asked for its next batch, or has left its loop."""
@@ -322,8 +354,8 @@ class PolicyBackend:
         self._is_in_loop = stays_in_loop
         if not stays_in_loop or age >= self._timing_due:
             self._timing_due = age + _TIMING_EVERY
-            # Only the main worker reports its time outside the steps, because only its script does all that the script would do alone. On
-            # another worker, a stall would look like such work.
+            # Only the main worker reports its time outside the steps, because only its script does all that the script
+            # would do alone. On another worker, a stall would look like such work.
             totals = (stopwatch.side_seconds, age) if self._settings.is_main_now else (0, 0)
             self._library.paceline_policy_timing(stopwatch.step_seconds, *totals)
 
@@ -335,7 +367,10 @@ class PolicyBackend:
         return answer
 
     def _ask(self, question: Callable[[], int]) -> int:
-        """Calls `question` until the session has something to do. Meanwhile it serves the run's requests for the replica."""
+        """Calls `question` until the session has something to do.
+
+        Meanwhile it serves the run's requests for the replica.
+        """
         if self._has_unreported_end:
             self._has_unreported_end = False
             self._guard.compare()
@@ -359,7 +394,9 @@ class PolicyBackend:
         deadline, answer = time.monotonic() + _FETCH_TIMEOUT, _Answer.WAIT
         while answer == _Answer.WAIT and time.monotonic() < deadline:
             saving.show_wait()
-            answer = self._library.paceline_policy_optimizer(vectors.data_ptr(), vectors.numel(), scalars.data_ptr(), scalars.numel())
+            answer = self._library.paceline_policy_optimizer(
+                vectors.data_ptr(), vectors.numel(), scalars.data_ptr(), scalars.numel()
+            )
         return answer == _Answer.RETURN
 
     def _shards(self) -> list[torch.Tensor]:

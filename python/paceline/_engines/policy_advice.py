@@ -1,4 +1,7 @@
-"""Finds out whether a script in lockstep could train under a policy. The run advises that if it cannot divide the script's batch."""
+"""Finds out whether a script in lockstep could train under a policy.
+
+The run advises that if it cannot divide the script's batch.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from paceline.errors import InvalidArgument
 
 
 def why_no_servers(enrollment: Enrollment, replica: Replica) -> str | None:
-    """Returns the text of `Effect.NO_SERVERS`, or None if the servers can run the script. Call it after a step. It changes nothing."""
+    """Returns the text of `Effect.NO_SERVERS`, or None if the servers can run the script.
+
+    Call it after a step. It changes nothing.
+    """
     if not (obstacle := _obstacle(enrollment, replica)):
         return None
     text = f"ElasticBSP cannot help, because {obstacle}"

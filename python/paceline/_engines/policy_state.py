@@ -1,4 +1,5 @@
-"""Completes the checkpoints of a run under a policy, where the servers have the optimizer's state and the script has the rest.
+"""Completes the checkpoints of a run under a policy, where the servers have the optimizer's state and the script has
+the rest.
 
 - The run's checkpoint gets the main script's replica, without the weights and the optimizer's state. Each new worker loads it.
 - A checkpoint of the script gets the servers' state, because `optimizer.state_dict()` fetches it.
@@ -27,7 +28,10 @@ _OFFER_INTERVAL_OVER_COST = 100
 
 
 class PolicyState:
-    """Moves state between a script and its run. `fetch` fills the tensors of `ServerOptimizer.empty_state`, or returns False."""
+    """Moves state between a script and its run.
+
+    `fetch` fills the tensors of `ServerOptimizer.empty_state`, or returns False.
+    """
 
     def __init__(
         self,
@@ -44,7 +48,10 @@ class PolicyState:
         self._next_offer = 0.0  # By `time.monotonic`.
 
     def begin(self) -> bool:
-        """The worker has its first batch, so the servers have the optimizer's state. Returns True if it has loaded the run's state."""
+        """The worker has its first batch, so the servers have the optimizer's state.
+
+        Returns True if it has loaded the run's state.
+        """
         self._replica.optimizers[0].state.clear()
         handle = self._library.paceline_policy_first_state()
         if handle:
@@ -63,7 +70,10 @@ class PolicyState:
         self._next_offer = began + max(_MIN_OFFER_INTERVAL, _OFFER_INTERVAL_OVER_COST * (time.monotonic() - began))
 
     def offer(self) -> None:
-        """The main script leaves its loop. It cannot answer while it validates, so a stop in that time gets this state."""
+        """The main script leaves its loop.
+
+        It cannot answer while it validates, so a stop in that time gets this state.
+        """
         if time.monotonic() >= self._next_offer:
             self.give()
 
@@ -94,14 +104,16 @@ class PolicyState:
             state_dict["state"] = self._servers.take_back(vectors, scalars)
         else:
             logger.warning(
-                "paceline: the servers have not sent the optimizer's state, so this optimizer.state_dict() has no momentum. "
+                "paceline: the servers have not sent the optimizer's state, "
+                "so this optimizer.state_dict() has no momentum. "
                 "`paceline run --resume latest` goes on with the state of the run's checkpoint"
             )
 
 
 def _warn_of_late_load(_: Optimizer) -> None:
     logger.warning(
-        "paceline: under %s the servers take the optimizer's state at the first batch, so this load_state_dict() sets no momentum. "
+        "paceline: under %s the servers take the optimizer's state at the first batch, "
+        "so this load_state_dict() sets no momentum. "
         "Load the checkpoint before the script reads from its loader",
         advice.SERVER_OPTION,
     )

@@ -23,26 +23,33 @@ _CHANGED = "the script changes its gradients after the backward pass, where a wo
 class Push:
     """The gradient of one window, on its way to the servers.
 
-    A bucket leaves as soon as the backward pass has completed it. But the script may change its gradients until its step, and no
-    hook shows that. So the push compares each tensor's sum at the step. After a change it writes all again, and no longer overlaps.
+    A bucket leaves as soon as the backward pass has completed it. But the script may change its gradients until its
+    step, and no hook shows that. So the push compares each tensor's sum at the step. After a change it writes all
+    again, and no longer overlaps.
 
     Attributes
     ----------
     max_norm, max_value
-        The clipping that the script has asked for in this window, or 0. The servers apply it to the mean of the pushes.
+        The clipping that the script has asked for in this window, or 0. The servers apply it to the mean of the
+        pushes.
     """
 
-    def __init__(self, library: ctypes.CDLL, replica: Replica, report: Callable[[str, str], None], overlaps: bool) -> None:
+    def __init__(
+        self, library: ctypes.CDLL, replica: Replica, report: Callable[[str, str], None], overlaps: bool
+    ) -> None:
         self._library, self._replica, self._model, self._report = library, replica, replica.model, report
         self._overlaps = overlaps
         self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
         self._unsent = len(self._model.buckets)
         self._buffers: list[torch.Tensor] = []  # The servers' values.
-        self._is_euclidean = False  # Whether the script's own norm has matched the Euclidean norm, by which the servers clip.
+        # Whether the script's own norm has matched the Euclidean norm, by which the servers clip.
+        self._is_euclidean = False
         self.max_norm = self.max_value = 0.0
 
     def take_over_clipping(self) -> None:
-        """Patches PyTorch's clipping functions, which all frameworks use, so that the servers clip in place of the script."""
+        """Patches PyTorch's clipping functions, which all frameworks use, so that the servers clip in place of the
+        script.
+        """
         _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_norm_", self._clip_norm)
         _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_value_", self._clip_value)
         if hasattr(torch.nn.utils, "clip_grads_with_norm_"):  # since PyTorch 2.6
@@ -61,15 +68,24 @@ class Push:
         """A backward pass that seems to be the window's last has completed the gradient of this tensor."""
         model = self._model
         if self.max_norm or self.max_value:
-            self._report("changed_gradients", "the script clips its gradients before its last backward pass, and the servers clip after it")
+            self._report(
+                "changed_gradients",
+                "the script clips its gradients before its last backward pass, and the servers clip after it",
+            )
         if index in self._sums or self._replica.scales_loss:
             self._overlaps = False
             self._withdraw()
         self._sums[index] = _sum(model.parameters[index - model.buffer_count].grad)
-        while self._overlaps and self._unsent > 1 and all(member in self._sums for member in model.buckets[self._unsent - 1]):
+        while (
+            self._overlaps
+            and self._unsent > 1
+            and all(member in self._sums for member in model.buckets[self._unsent - 1])
+        ):
             self._unsent -= 1
             bucket = model.buckets[self._unsent]
-            self._write(bucket.start, [model.parameters[member - model.buffer_count].grad for member in bucket], is_early=True)
+            self._write(
+                bucket.start, [model.parameters[member - model.buffer_count].grad for member in bucket], is_early=True
+            )
 
     @torch.no_grad()
     def complete(self, unscaling: float, weight: float) -> bool:
@@ -78,14 +94,18 @@ class Push:
         Buffers travel as their change, which the servers subtract.
         """
         model, earlier, self._sums = self._model, self._sums, {}
-        changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]  # A mask may hold -inf.
+        # A mask may hold -inf.
+        changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]
         tensors = [*changes, *(parameter.grad for parameter in model.parameters)]
         sums = torch.cat(transfers.gather([*map(_sum, tensors), *earlier.values()])).tolist()
         if any(sums[index] != before for index, before in zip(earlier, sums[len(tensors) :])):
             self._withdraw()
-            if math.isfinite(sum(sums[: len(tensors)])) and not self._replica.scales_loss:  # A GradScaler only unscales.
+            # A GradScaler only unscales.
+            if math.isfinite(sum(sums[: len(tensors)])) and not self._replica.scales_loss:
                 self._overlaps = False
-                self._report("changed_gradients", f"{_CHANGED}. To clip, call torch.nn.utils.clip_grad_norm_ by that full name")
+                self._report(
+                    "changed_gradients", f"{_CHANGED}. To clip, call torch.nn.utils.clip_grad_norm_ by that full name"
+                )
         if (factor := unscaling * weight) != 1:
             self._withdraw()
         self._write(model.buffer_count, tensors[model.buffer_count : model.buckets[self._unsent - 1].stop], factor)
@@ -93,7 +113,10 @@ class Push:
         model.copier.wait()
         self._unsent = len(model.buckets)
         # A sum of finite numbers can overflow.
-        return all(tensor is None or math.isfinite(total) or tensor.to_dense().isfinite().all() for tensor, total in zip(tensors, sums))
+        return all(
+            tensor is None or math.isfinite(total) or tensor.to_dense().isfinite().all()
+            for tensor, total in zip(tensors, sums)
+        )
 
     def skip(self) -> None:
         """Writes a gradient of zeros, for a step that the script has skipped."""
@@ -106,7 +129,9 @@ class Push:
             self._library.paceline_policy_announce(self._model.size)
             self._unsent = len(self._model.buckets)
 
-    def _write(self, first: int, tensors: Sequence[torch.Tensor | None], factor: float = 1.0, is_early: bool = False) -> None:
+    def _write(
+        self, first: int, tensors: Sequence[torch.Tensor | None], factor: float = 1.0, is_early: bool = False
+    ) -> None:
         write, offsets = self._library.paceline_policy_write, self._model.offsets[first:]
 
         def job() -> None:
@@ -127,7 +152,13 @@ class Push:
         self._model.copier.start(job, tensors)
 
     def _clip_norm(
-        self, usual: Callable[..., Any], parameters: Any, max_norm: float, norm_type: float = 2.0, *args: Any, **kwargs: Any
+        self,
+        usual: Callable[..., Any],
+        parameters: Any,
+        max_norm: float,
+        norm_type: float = 2.0,
+        *args: Any,
+        **kwargs: Any,
     ) -> Any:
         """The result is the norm of this worker's own gradient."""
         parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
@@ -151,7 +182,9 @@ class Push:
         else:
             usual(parameters, max_norm, total_norm, *args, **kwargs)
 
-    def _clip_value(self, usual: Callable[..., None], parameters: Any, clip_value: float, *args: Any, **kwargs: Any) -> None:
+    def _clip_value(
+        self, usual: Callable[..., None], parameters: Any, clip_value: float, *args: Any, **kwargs: Any
+    ) -> None:
         parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
         if self._can_clip(parameters, clip_value):
             self.max_value = _limit(clip_value)
@@ -162,7 +195,10 @@ class Push:
         """The servers clip once, and all gradients together."""
         if not self._sums or self.max_norm or self.max_value or not limit > 0:
             return False
-        given, own = ({tensor for tensor in tensors if tensor.grad is not None} for tensors in (parameters, self._model.parameters))
+        given, own = (
+            {tensor for tensor in tensors if tensor.grad is not None}
+            for tensors in (parameters, self._model.parameters)
+        )
         return bool(own) and given == own
 
 
@@ -172,10 +208,15 @@ def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
 
 def _norm(parameters: Iterable[torch.Tensor]) -> torch.Tensor:
     gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
-    norms = [_compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)]
+    norms = [
+        _compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)
+    ]
     return _compat.total_norm([norm.to(norms[0].device) for norm in norms])
 
 
 def _limit(value: float) -> float:
-    """Returns 0, which means no clipping, for an infinite limit. `Trainer` passes such a limit just to get the norm."""
+    """Returns 0, which means no clipping, for an infinite limit.
+
+    `Trainer` passes such a limit just to get the norm.
+    """
     return float(value) if value < torch.finfo(torch.float32).max else 0.0

@@ -45,17 +45,28 @@ class ServerOptimizer:
 
     def __init__(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> None:
         if len(optimizers) != 1:
-            raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT)
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT
+            )
         (self._optimizer,) = optimizers
-        self._groups = {parameter: number for number, group in enumerate(self._optimizer.param_groups) for parameter in group["params"]}
+        self._groups = {
+            parameter: number
+            for number, group in enumerate(self._optimizer.param_groups)
+            for parameter in group["params"]
+        }
         self._model = model
         if untrained := [
-            name for name, parameter in zip(model.names[model.buffer_count :], model.parameters) if parameter not in self._groups
+            name
+            for name, parameter in zip(model.names[model.buffer_count :], model.parameters)
+            if parameter not in self._groups
         ]:
-            raise InvalidArgument(f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}")
+            raise InvalidArgument(
+                f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}"
+            )
         if bnb_adam.is_adam(self._optimizer) and (options := bnb_adam.other_options(self._optimizer)):
             raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}", _WAY_OUT
+                f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}",
+                _WAY_OUT,
             )
         self.configs = [_config_of(self._optimizer, group) for group in self._optimizer.param_groups]
         for config in self.configs:
@@ -67,11 +78,17 @@ class ServerOptimizer:
         """A sentence for the user if the servers' optimizer is not the script's own, or else an empty text."""
         if not bnb_adam.is_adam(self._optimizer):
             return ""
-        return f"the servers' AdamW stands in for bitsandbytes' {type(self._optimizer).__name__}, and keeps its state in 32 bits"
+        return (
+            f"the servers' AdamW stands in for bitsandbytes' {type(self._optimizer).__name__}, "
+            "and keeps its state in 32 bits"
+        )
 
     def describe(self) -> list[dict[str, Any]]:
         """Returns `FlatModel.describe()` with the group of each tensor."""
-        return [entry | {"group": self._groups.get(tensor, 0)} for entry, tensor in zip(self._model.describe(), self._model.tensors())]
+        return [
+            entry | {"group": self._groups.get(tensor, 0)}
+            for entry, tensor in zip(self._model.describe(), self._model.tensors())
+        ]
 
     def hand_over(self) -> tuple[torch.Tensor, list[float]]:
         """Returns the state of the script's optimizer as `core::OptimizerStart`. A fresh optimizer has none."""
@@ -81,13 +98,21 @@ class ServerOptimizer:
         vectors = torch.zeros(max(map(len, keys)) if has_state else 0, model.size, dtype=torch.float32, device="cpu")
         steps = [0.0] * len(model.names)
         for index, parameter in enumerate(model.parameters if has_state else (), model.buffer_count):
-            state = bnb_adam.plain_state(optimizer.state[parameter]) if bnb_adam.is_adam(optimizer) else optimizer.state[parameter]
+            state = (
+                bnb_adam.plain_state(optimizer.state[parameter])
+                if bnb_adam.is_adam(optimizer)
+                else optimizer.state[parameter]
+            )
             steps[index] = float(state.get("step", 0))
             for vector, key in zip(vectors, keys[self._groups[parameter]]):
                 if (value := state.get(key)) is not None:
                     vector[model.offsets[index] : model.offsets[index + 1]].view_as(parameter).copy_(value)
         # For each tensor, Adam has its steps and the weight decay that it owes.
-        scalars = [scalar for count in steps for scalar in (count, 0.0)] if has_state and self.configs[0]["name"] != "sgd" else []
+        scalars = (
+            [scalar for count in steps for scalar in (count, 0.0)]
+            if has_state and self.configs[0]["name"] != "sgd"
+            else []
+        )
         return vectors, scalars
 
     @property
@@ -95,18 +120,25 @@ class ServerOptimizer:
         return any(map(_state_keys, self.configs))
 
     def empty_state(self) -> tuple[torch.Tensor, torch.Tensor]:
-        """Returns room for the servers' state: float32 vectors [vectors, model size], and scalars [tensors, 2 for Adam or 0]."""
+        """Returns room for the servers' state: float32 vectors [vectors, model size], and scalars [tensors, 2 for Adam
+        or 0].
+        """
         vectors = max(len(_state_keys(config)) for config in self.configs)
         scalars = 0 if self.configs[0]["name"] == "sgd" else 2
         empty = functools.partial(torch.empty, dtype=torch.float32, device="cpu")
         return empty(vectors, self._model.size), empty(len(self._model.names), scalars)
 
     def take_back(self, vectors: torch.Tensor, scalars: torch.Tensor) -> dict[int, Mapping[str, object]]:
-        """Undoes `hand_over`. Returns the entry "state" of the optimizer's `state_dict()`, with float32 tensors on the CPU."""
+        """Undoes `hand_over`.
+
+        Returns the entry "state" of the optimizer's `state_dict()`, with float32 tensors on the CPU.
+        """
         optimizer, model = self._optimizer, self._model
         places = {parameter: index for index, parameter in enumerate(model.parameters, model.buffer_count)}
         found: dict[int, Mapping[str, object]] = {}
-        for number, parameter in enumerate(parameter for group in optimizer.param_groups for parameter in group["params"]):
+        for number, parameter in enumerate(
+            parameter for group in optimizer.param_groups for parameter in group["params"]
+        ):
             if (index := places.get(parameter)) is None:  # It is frozen.
                 continue
             keys, span = _state_keys(self.configs[self._groups[parameter]]), slice(*model.offsets[index : index + 2])
@@ -125,9 +157,13 @@ class ServerOptimizer:
         InvalidArgument
             A value is out of range, or needs state that the servers do not keep.
         """
-        groups = [_config_of(self._optimizer, group) | {"lr": float(group["lr"])} for group in self._optimizer.param_groups]
+        groups = [
+            _config_of(self._optimizer, group) | {"lr": float(group["lr"])} for group in self._optimizer.param_groups
+        ]
         if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
-            raise InvalidArgument(f"under {advice.SERVER_OPTION} the optimizer's groups of parameters may not change", _WAY_OUT)
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} the optimizer's groups of parameters may not change", _WAY_OUT
+            )
         if any(group.get("momentum") and not config["momentum"] for group, config in zip(groups, self.configs)):
             raise InvalidArgument(
                 "the script has raised SGD's momentum from 0, "
@@ -138,11 +174,14 @@ class ServerOptimizer:
             for key, (least, limit) in _RANGES.items():
                 if not least <= group.get(key, least) < limit:
                     raise InvalidArgument(
-                        f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {group[key]}", f"check the scheduler, or {_WAY_OUT}"
+                        f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {group[key]}",
+                        f"check the scheduler, or {_WAY_OUT}",
                     )
         return groups
 
-    def with_skipped(self, groups: list[dict[str, Any]], is_skipped: Callable[[torch.Tensor], bool]) -> list[dict[str, Any]]:
+    def with_skipped(
+        self, groups: list[dict[str, Any]], is_skipped: Callable[[torch.Tensor], bool]
+    ) -> list[dict[str, Any]]:
         """Returns the groups' hyperparameters with the indices of the tensors that the servers must leave alone."""
         groups = [group | {"skipped": []} for group in groups]
         for index, parameter in enumerate(self._model.parameters, self._model.buffer_count):
@@ -151,21 +190,33 @@ class ServerOptimizer:
         return groups
 
     def unscaling(self) -> float | None:
-        """GradScaler leaves it to a fused optimizer to unscale the gradients. Returns the factor, or None to skip the step."""
+        """GradScaler leaves it to a fused optimizer to unscale the gradients.
+
+        Returns the factor, or None to skip the step.
+        """
         scale = getattr(self._optimizer, "grad_scale", None)
         return None if getattr(self._optimizer, "found_inf", False) else 1.0 if scale is None else 1 / float(scale)
 
     def check_update(self, is_first: bool) -> None:
-        """Raises InvalidArgument if the servers cannot make the step that the script asks for. `is_first`: of its batch."""
+        """Raises InvalidArgument if the servers cannot make the step that the script asks for.
+
+        `is_first`: of its batch.
+        """
         if not is_first:
-            raise InvalidArgument(f"under {advice.SERVER_OPTION} a batch has one optimizer.step(), and this one has more", _WAY_OUT)
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} a batch has one optimizer.step(), and this one has more", _WAY_OUT
+            )
 
     def check_skipped(self) -> None:
-        """The script has made a backward pass without a step. That is right only if it drops the gradient, as GradScaler does."""
+        """The script has made a backward pass without a step.
+
+        That is right only if it drops the gradient, as GradScaler does.
+        """
         gradients = [parameter.grad.to_dense() for parameter in self._model.parameters if parameter.grad is not None]
         if any(gradient.any() for gradient in gradients) and all(gradient.isfinite().all() for gradient in gradients):
             raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), and this script accumulates gradients",
+                f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), "
+                "and this script accumulates gradients",
                 f"{advice.accumulation()} and step after each epoch's last batch too, or {_WAY_OUT}",
             )
 
@@ -182,8 +233,17 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
     unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
     if name is None or unknown:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
-        raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}", advice.leave_servers())
-    config = {"name": "adamw" if group.get("decoupled_weight_decay") else name, "weight_decay": float(group["weight_decay"])}
+        raise InvalidArgument(
+            f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}",
+            advice.leave_servers(),
+        )
+    config = {
+        "name": "adamw" if group.get("decoupled_weight_decay") else name,
+        "weight_decay": float(group["weight_decay"]),
+    }
     if name == "sgd":
-        return config | {"momentum": float(group["momentum"]), "nesterov": bool(group["nesterov"] and group["momentum"])}
+        return config | {
+            "momentum": float(group["momentum"]),
+            "nesterov": bool(group["nesterov"] and group["momentum"]),
+        }
     return config | {"beta1": float(group["betas"][0]), "beta2": float(group["betas"][1]), "eps": float(group["eps"])}

@@ -1,4 +1,7 @@
-"""A script's state on its way to or from the worker. It calls the functions of paceline/python_bridge/state_buffer.h."""
+"""A script's state on its way to or from the worker.
+
+It calls the functions of paceline/python_bridge/state_buffer.h.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +40,8 @@ class StateBuffer:
         return self._offset
 
     def readinto(self, data: memoryview, /) -> int:
-        count = int(library().paceline_state_buffer_read(self, self._offset, (c_char * len(data)).from_buffer(data), len(data)))
+        count = int(
+            library().paceline_state_buffer_read(self, self._offset, (c_char * len(data)).from_buffer(data), len(data))
+        )
         self._offset += count
         return count

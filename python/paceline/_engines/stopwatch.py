@@ -14,13 +14,14 @@ _OUTLIER = 3  # A lap that takes this many times as long as usual contains other
 class _Laps:
     """Separates the time that comes with each lap from rare work, such as warming up, validating and saving.
 
-    A usual lap takes a fixed time, and a time in proportion to its size. A lap that is much smaller than its neighbours shows how large
-    the fixed time is.
+    A usual lap takes a fixed time, and a time in proportion to its size. A lap that is much smaller than its
+    neighbours shows how large the fixed time is.
     """
 
     def __init__(self) -> None:
         self._recent: collections.deque[tuple[float, float]] = collections.deque(maxlen=_REMEMBERED)  # size, seconds
-        self._fixed: collections.deque[float] = collections.deque(maxlen=_REMEMBERED)  # Estimates of the fixed time, in seconds.
+        # Estimates of the fixed time, in seconds.
+        self._fixed: collections.deque[float] = collections.deque(maxlen=_REMEMBERED)
         self._seconds = self._size = 0.0
         self._usual_seconds = self._usual_size = self._usual_laps = 0.0
 
@@ -38,7 +39,9 @@ class _Laps:
         self._usual_size += size
         self._usual_laps += 1
         usual_size = statistics.median_high(own for own, _ in self._recent)
-        if size < _SMALL * usual_size and (usual := [took for own, took in self._recent if own == usual_size and took / own <= slowest]):
+        if size < _SMALL * usual_size and (
+            usual := [took for own, took in self._recent if own == usual_size and took / own <= slowest]
+        ):
             slope = (statistics.fmean(usual) - seconds) / (usual_size - size)
             self._fixed.append(seconds - slope * size)
 
@@ -56,14 +59,16 @@ class _Laps:
     @property
     def excess(self) -> float:
         """Seconds that all laps together have taken beyond the usual."""
-        return max(0.0, self._seconds - self._size * self._usual_seconds / self._usual_size) if self._usual_laps else 0.0
+        return (
+            max(0.0, self._seconds - self._size * self._usual_seconds / self._usual_size) if self._usual_laps else 0.0
+        )
 
 
 class Stopwatch:
     """Takes the script's own seconds, without Paceline's work and waits.
 
-    The time up to `optimizer.step()` grows with the samples, and the rest of the loop's body does not. Under `bsp` all parts are equal.
-    Their fixed time then stays unknown, and the estimate is an upper bound.
+    The time up to `optimizer.step()` grows with the samples, and the rest of the loop's body does not. Under `bsp` all
+    parts are equal. Their fixed time then stays unknown, and the estimate is an upper bound.
     """
 
     def __init__(self) -> None:

@@ -12,7 +12,8 @@ from paceline._state.tensors import FlatModel, chunks_of
 from paceline.errors import InvalidArgument
 
 _INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}  # By their bytes.
-# A script may add this much to a small weight, and subtract it again. Narrow types get less, because their rounding would hide changes.
+# A script may add this much to a small weight, and subtract it again. Narrow types get less, because their rounding
+# would hide changes.
 _PERTURBATION = {torch.float16: 0.02, torch.bfloat16: 0.02}
 _WIDE_PERTURBATION = 2.0
 
@@ -20,12 +21,15 @@ _WIDE_PERTURBATION = 2.0
 class WeightGuard:
     """Compares the parameters at the end of a step with those that the servers have sent for it.
 
-    So a script may undo a change before `optimizer.step()`, as after a validation with averaged weights. It may also change its weights
-    after its last step. Version counters miss writes through `.data`, so the guard compares checksums of the bits. Only if those differ
-    does it ask for the servers' values, with `read(offset, address, count)`. A change that may be rounding goes to `report(kind, text)`.
+    So a script may undo a change before `optimizer.step()`, as after a validation with averaged weights. It may also
+    change its weights after its last step. Version counters miss writes through `.data`, so the guard compares
+    checksums of the bits. Only if those differ does it ask for the servers' values, with
+    `read(offset, address, count)`. A change that may be rounding goes to `report(kind, text)`.
     """
 
-    def __init__(self, model: FlatModel, read: Callable[[int, int, int], int], report: Callable[[str, str], None]) -> None:
+    def __init__(
+        self, model: FlatModel, read: Callable[[int, int, int], int], report: Callable[[str, str], None]
+    ) -> None:
         self._model, self._read, self._report = model, read, report
         self._sent: torch.Tensor | None = None  # Checksums of the servers' values.
         self._changed: str | None = None  # Name of the first parameter that has lost a change.
@@ -36,17 +40,25 @@ class WeightGuard:
 
     def compare(self) -> None:
         """The step ends, and the servers' next values will overwrite the model."""
-        if self._sent is not None and not self._changed and not torch.equal(self._sent, self._checksums().to(self._sent.device)):
+        if (
+            self._sent is not None
+            and not self._changed
+            and not torch.equal(self._sent, self._checksums().to(self._sent.device))
+        ):
             self._changed = self._find_changed()
 
     def check(self) -> None:
-        """The script trains on. Raises InvalidArgument if it has changed a parameter, also before a step that it skipped."""
+        """The script trains on.
+
+        Raises InvalidArgument if it has changed a parameter, also before a step that it skipped.
+        """
         self.compare()
         if self._changed:
             raise InvalidArgument(
                 f"the script has changed the parameter {self._changed} by itself, "
                 f"but under {advice.SERVER_OPTION} only the servers' optimizer may do that",
-                "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, load weights before the first batch, "
+                "clamp or mask a copy in the forward pass, as torch.nn.utils.parametrize does, "
+                "load weights before the first batch, "
                 f"and give an Embedding no max_norm. Or {advice.leave_servers()}",
             )
 
@@ -67,12 +79,17 @@ class WeightGuard:
             if not _is_rounding(own, sent):
                 return name
             text = f"the servers ignore tiny changes that the script makes to its weights, such as {name}"
-            self._report("changed_weights", f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer")
+            self._report(
+                "changed_weights",
+                f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer",
+            )
         return None
 
 
 def _is_rounding(own: torch.Tensor, sent: torch.Tensor) -> bool:
-    """Rounding remains after `model.half().float()`, and if a subtraction undoes a change, as in sharpness-aware minimization."""
+    """Rounding remains after `model.half().float()`, and if a subtraction undoes a change, as in sharpness-aware
+    minimization.
+    """
     if any(torch.equal(own, sent.to(narrow).to(own.dtype)) for narrow in _PERTURBATION):
         return True
     largest = sent.abs().max().item() + _PERTURBATION.get(own.dtype, _WIDE_PERTURBATION)

@@ -1,7 +1,8 @@
 """Runs a command on a Ray cluster, for `paceline.ray.Trainer` and `--on ray`.
 
-Ray places the workers, and replaces lost machines. On each machine an actor starts the command that people type elsewhere:
-`paceline run --open` or `train --open` on the first machine, and `paceline join` on the others. The run survives the loss of any machine.
+Ray places the workers, and replaces lost machines. On each machine an actor starts the command that people type
+elsewhere: `paceline run --open` or `train --open` on the first machine, and `paceline join` on the others. The run
+survives the loss of any machine.
 
 Invariants:
   (1) The driver copies all results to the storage. So the nodes need no shared disk and no credentials.
@@ -44,7 +45,9 @@ _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
 _PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
 # The driver lets the machines join, and says itself where their files end up.
-_NOT_SHOWN = re.compile(r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on) .*\n|; the main script .*")
+_NOT_SHOWN = re.compile(
+    r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on) .*\n|; the main script .*"
+)
 _RESULT = re.compile(r"paceline: (model:|no steps were left|the model is in).*|^report .*", re.MULTILINE)
 _NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.
@@ -57,7 +60,8 @@ class Command:
 
     name: str  # "run" or "train"
     words: Sequence[str]  # Last words of that command, and of `join`.
-    files: Mapping[str, str] = dataclasses.field(default_factory=dict)  # Texts of further files for the working folder.
+    # Texts of further files for the working folder.
+    files: Mapping[str, str] = dataclasses.field(default_factory=dict)
     inputs: Sequence[str] = ()  # Paths that must exist on each machine.
     programs: Sequence[str] = ()  # Inputs that must be executable.
 
@@ -66,7 +70,9 @@ def run_command(script: Sequence[str], options: Sequence[str], workers: int, run
     """Trains in a copy of the current folder, and returns the exit code. With 0 workers, each GPU gets one."""
     _connect(runs)
     gpus = int(ray.cluster_resources().get("GPU", 0))
-    code, folder = _run_job(Command("run", script), options, workers or gpus or 1, {"CPU": 1, "GPU": min(gpus, 1)}, runs)
+    code, folder = _run_job(
+        Command("run", script), options, workers or gpus or 1, {"CPU": 1, "GPU": min(gpus, 1)}, runs
+    )
     if folder:
         _say(f"the run's folder is now {os.path.relpath(folder)}, and the script's files are in the current folder")
     return code
@@ -76,7 +82,9 @@ def train_command(training: Training, options: Sequence[str], runs: str) -> int:
     """Does the same for a C++ model. Each worker gets one CPU."""
     files = {_CONFIG: pathlib.Path(training.config).read_text()} if training.config else {}
     options = [_CONFIG if word == training.config else word for word in options]
-    command = Command("train", training.words(), files, training.inputs(), [portable(path) for path in training.program[:1]])
+    command = Command(
+        "train", training.words(), files, training.inputs(), [portable(path) for path in training.program[:1]]
+    )
     with contextlib.redirect_stdout(sys.stderr if training.prints_json else sys.stdout):
         _connect(runs)
         code, folder = _run_job(command, options, training.workers, {"CPU": 1}, runs)
@@ -88,12 +96,15 @@ def train_command(training: Training, options: Sequence[str], runs: str) -> int:
 
 
 def _connect(runs: str) -> None:
-    submitted = json.loads(os.environ.get("RAY_JOB_CONFIG_JSON_ENV_VAR", "{}")).get("runtime_env") or {}  # from `ray job submit`
+    # from `ray job submit`
+    submitted = json.loads(os.environ.get("RAY_JOB_CONFIG_JSON_ENV_VAR", "{}")).get("runtime_env") or {}
     upload = {"working_dir": ".", "excludes": [f"/{os.path.relpath(runs)}/"]}
     try:
         ray.init(runtime_env={name: value for name, value in upload.items() if name not in submitted})
     except (ValueError, RuntimeError, ray.exceptions.RayError) as error:
-        raise InvalidArgument(str(error), "check RAY_ADDRESS, and list large files in .rayignore", "--on ray") from error
+        raise InvalidArgument(
+            str(error), "check RAY_ADDRESS, and list large files in .rayignore", "--on ray"
+        ) from error
 
 
 def _run_job(
@@ -163,11 +174,16 @@ class Job:
                 sys.exit(128 + self._signal)
             state = f"Ray has placed {len(placed)} of {least} workers, and each needs {resources}"
             if (left := deadline - time.monotonic()) <= 0:
-                raise Unavailable(state, "see `ray status`. To wait longer, add the option --set=cluster.join_timeout=SECONDS")
+                raise Unavailable(
+                    state, "see `ray status`. To wait longer, add the option --set=cluster.join_timeout=SECONDS"
+                )
             _say(f"{state}; waiting up to {left:.0f} s for free or new nodes, see `ray status`")
         for state in ray.get(placed):
             if state.missing:
-                fix = "put it on a shared disk, or into the current folder, where .gitignore and .rayignore must not name it"
+                fix = (
+                    "put it on a shared disk, or into the current folder, "
+                    "where .gitignore and .rayignore must not name it"
+                )
                 raise InvalidArgument(f"Ray's node {state.node[:8]} lacks {state.missing[0]}", fix, "--on ray")
         return machines[questions.index(placed[0])]
 
@@ -183,7 +199,8 @@ class Job:
             if not running:
                 return alive
             if self._signal:
-                running[0].stop.remote(self._signal)  # The first machine ends the run. Without it, the others leave one by one.
+                # The first machine ends the run. Without it, the others leave one by one.
+                running[0].stop.remote(self._signal)
             tokens = [token for machine in running if (token := members[machine].token)]
             answered, _ = ray.wait(list(questions), num_returns=len(questions), timeout=_POLL_SECONDS)
             # Ray takes a minute to notice that a node is switched off. Meanwhile another machine shows the progress.
@@ -228,10 +245,16 @@ class Job:
             self._copy(main, ended[main].working_dir, outputs)
             self._copy_outside(main, ended[main])
         elif not last.exit_code:
-            raise Unavailable("the script's files were lost with the main worker's machine", f"the model is in {self.path}")
+            raise Unavailable(
+                "the script's files were lost with the main worker's machine", f"the model is in {self.path}"
+            )
         # After an error, the logs and checkpoints of all machines stay.
         removals = [machine.remove.remote(state.working_dir) for machine, state in ended.items()]
-        removals += [machine.remove.remote(os.path.dirname(state.folder)) for machine, state in ended.items() if not last.exit_code]
+        removals += [
+            machine.remove.remote(os.path.dirname(state.folder))
+            for machine, state in ended.items()
+            if not last.exit_code
+        ]
         ray.wait(removals, num_returns=len(removals), timeout=_ANSWER_SECONDS)
         return last
 
@@ -248,7 +271,9 @@ class Job:
             for path, (size, _) in stamps.items():
                 self._copy_file(machine, path, f"{self.path}/outside{path}", size)
         except (OSError, ray.exceptions.RayError) as error:
-            raise Unavailable(f"cannot copy the script's files: {error}", f"they are on Ray's node {state.node}, in {folders}") from error
+            raise Unavailable(
+                f"cannot copy the script's files: {error}", f"they are on Ray's node {state.node}, in {folders}"
+            ) from error
         if stamps:
             _say(f"the files that the script has saved in {folders} are now below {self.path}/outside")
 
@@ -313,7 +338,8 @@ class _Machine:
             if not os.path.isabs(name) and (self._home / name).exists():
                 (self._home / name).chmod(0o700)  # Ray's upload drops the permissions.
         self._inputs = {path: path.stat().st_mtime_ns for path in self._home.rglob("*")}
-        # This folder holds the run's folder and the reports. On a shared disk, the run's checkpoints outlast all machines.
+        # This folder holds the run's folder and the reports. On a shared disk, the run's checkpoints outlast all
+        # machines.
         shared = run if os.path.isabs(run) and os.access(run, os.W_OK) else None
         self._own = pathlib.Path(tempfile.mkdtemp(prefix="paceline-machine-", dir=shared))
         self._outputs = [(self._own / name).open("w+", errors="replace", newline="") for name in ("stdout", "stderr")]
@@ -324,8 +350,11 @@ class _Machine:
 
     def run(self, options: list[str]) -> _State:
         address = _own_host()
-        page = [] if any(option.startswith("--page") for option in options) else ["--page=off"]  # It would listen on this node's loopback.
-        self._start([self._command.name, f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}")
+        # It would listen on this node's loopback.
+        page = [] if any(option.startswith("--page") for option in options) else ["--page=off"]
+        self._start(
+            [self._command.name, f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}"
+        )
         return self.poll()
 
     def join(self, token: str) -> None:
@@ -335,14 +364,20 @@ class _Machine:
             self._start(["join", "--page=off"], token)
 
     def poll(self) -> _State:
-        exit_code = self._process.poll() if self._process else None  # It comes first, so that no last report is missed.
+        # It comes first, so that no last report is missed.
+        exit_code = self._process.poll() if self._process else None
         output = [self._for_the_driver(file.read()) for file in self._outputs]
         self._tail = (self._tail + "".join(output))[-_TAIL:]
         path = self._own / REPORTS_FILE
-        lines = path.read_text().split("\n")[self._known_reports : -1] if path.exists() else []  # The last line may be incomplete.
+        # The last line may be incomplete.
+        lines = path.read_text().split("\n")[self._known_reports : -1] if path.exists() else []
         self._known_reports += len(lines)
         folder = self._own / "latest"
-        last_map = json.loads((folder / "map.json").read_text()) if exit_code is not None and (folder / "map.json").exists() else {}
+        last_map = (
+            json.loads((folder / "map.json").read_text())
+            if exit_code is not None and (folder / "map.json").exists()
+            else {}
+        )
         return _State(
             node=str(ray.get_runtime_context().get_node_id()),
             missing=[path for path in self._command.inputs if not os.path.exists(self._home / path)],
@@ -356,7 +391,9 @@ class _Machine:
             working_dir=str(self._home),
             has_summary=(folder / "summary.json").exists(),
             map_version=last_map.get("version", 0),
-            rank=next((host["first_worker"] for host in last_map.get("hosts", []) if host["id"] == last_map["self"]), -1),
+            rank=next(
+                (host["first_worker"] for host in last_map.get("hosts", []) if host["id"] == last_map["self"]), -1
+            ),
             main_rank=last_map.get("main_worker", 0),
             reports=[json.loads(line) for line in lines],
         )
@@ -370,8 +407,14 @@ class _Machine:
         """Returns the names and sizes of the files that the run has written in a folder."""
         root = pathlib.Path(folder)
         root.stat()  # The replacement of a lost actor must fail, and not answer with no files.
-        found = {path: path.stat() for path in root.rglob("*") if path.is_file() and _NEVER_COPIED.isdisjoint(path.parts)}
-        return {str(path.relative_to(root)): stat.st_size for path, stat in found.items() if stat.st_mtime_ns != self._inputs.get(path)}
+        found = {
+            path: path.stat() for path in root.rglob("*") if path.is_file() and _NEVER_COPIED.isdisjoint(path.parts)
+        }
+        return {
+            str(path.relative_to(root)): stat.st_size
+            for path, stat in found.items()
+            if stat.st_mtime_ns != self._inputs.get(path)
+        }
 
     def outside_files(self) -> dict[str, tuple[int, float]]:
         paths = saved_folders.results(self._own / "latest")
@@ -397,7 +440,9 @@ class _Machine:
             self._process = subprocess.Popen(
                 [environment.program(), *words, "-np", "1", f"--set=run.dir={self._own}", *self._command.words],
                 cwd=self._home,
-                env=environment.variables(PACELINE_JOIN=token, PACELINE_CLUSTER=self._cluster, **{REPORTS_VARIABLE: str(self._own)}),
+                env=environment.variables(
+                    PACELINE_JOIN=token, PACELINE_CLUSTER=self._cluster, **{REPORTS_VARIABLE: str(self._own)}
+                ),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=errors,

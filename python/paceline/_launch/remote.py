@@ -13,12 +13,21 @@ from paceline._launch.training import Training
 from paceline.errors import Error, InvalidArgument
 
 
-def on_ray(workers: int | None, runs: str, resume: str, script: list[str], options: list[str], training: Training | None = None) -> int:
+def on_ray(
+    workers: int | None,
+    runs: str,
+    resume: str,
+    script: list[str],
+    options: list[str],
+    training: Training | None = None,
+) -> int:
     """Returns the exit code. `options` are all options except --on. `workers` and `resume` repeat two of them."""
     if workers == 0:
         raise InvalidArgument("nobody trains with 0 workers", "take 1 or more", "-np")
     if resume and not os.path.isabs(resume):
-        raise InvalidArgument("Ray's nodes do not see this machine's runs", "give the run's absolute path on a shared disk", "--resume")
+        raise InvalidArgument(
+            "Ray's nodes do not see this machine's runs", "give the run's absolute path on a shared disk", "--resume"
+        )
     if not all(map(importlib.util.find_spec, ["ray", "pyarrow"])):
         raise InvalidArgument(f"{sys.executable} lacks Ray or pyarrow", "type: pip install 'ray[train]'", "--on")
     from paceline._launch.ray_cluster import run_command, train_command
@@ -34,7 +43,10 @@ def main(command: str, request: dict[str, Any], script: str = "", *options: str)
     if command == "ray":
         return on_ray(**request, script=shlex.split(script), options=list(options))
     if not all(map(importlib.util.find_spec, ["pathspec", "tomli"])):
-        raise InvalidArgument(f"{sys.executable} lacks pathspec or tomli", "activate your environment, or type: pip install pathspec tomli")
+        raise InvalidArgument(
+            f"{sys.executable} lacks pathspec or tomli",
+            "activate your environment, or type: pip install pathspec tomli",
+        )
     from paceline._launch.ssh import doctor, fetch, launch
 
     with tempfile.TemporaryDirectory(prefix="paceline-ssh-", ignore_cleanup_errors=True) as scratch:
@@ -42,7 +54,9 @@ def main(command: str, request: dict[str, Any], script: str = "", *options: str)
             return fetch.fetch(pathlib.Path(request["run"]), pathlib.Path(scratch), request["on"])
         if command == "doctor":
             return doctor.examine(**request, scratch=pathlib.Path(scratch))
-        return launch.launch(launch.Request(**request, script=shlex.split(script), options=list(options)), pathlib.Path(scratch))
+        return launch.launch(
+            launch.Request(**request, script=shlex.split(script), options=list(options)), pathlib.Path(scratch)
+        )
 
 
 def _report(error: Error | OSError, prints_json: bool) -> int:

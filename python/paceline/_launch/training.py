@@ -1,4 +1,7 @@
-"""What the launchers need to know about `paceline train`. A machine takes no path from the run, so each one gets its own."""
+"""What the launchers need to know about `paceline train`.
+
+A machine takes no path from the run, so each one gets its own.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ class Training:
         return [portable(path) for path in [self.data, self.target_file, *self.program[:1]] if path]
 
     def words(self, locate: Callable[[str], str] = str) -> list[str]:
-        """Returns the last words of `paceline train` or `join` on a machine. `locate` gives that machine's path of an input."""
+        """Returns the last words of `paceline train` or `join` on a machine.
+
+        `locate` gives that machine's path of an input.
+        """
         words = [f"--set=cluster.servers={self.servers}"]  # A machine that joins must allow a large number.
         if self.data:
             words.append(f"--data={locate(portable(self.data))}")
@@ -38,6 +44,8 @@ class Training:
 
 
 def portable(path: str) -> str:
-    """Returns a relative path inside the working folder, which has another place on each machine, and an absolute path outside."""
+    """Returns a relative path inside the working folder, which has another place on each machine, and an absolute path
+    outside.
+    """
     absolute = Path(path).resolve() if ".." in Path(path).parts else Path(path).absolute()
     return str(absolute.relative_to(Path.cwd()) if absolute.is_relative_to(Path.cwd()) else absolute)

@@ -35,19 +35,26 @@ class Patch:
         """Sets an attribute of a module, a class or an object, or an item of a dictionary."""
         self._check(name)
         values, assign = (owner, dict.__setitem__) if type(owner) is dict else (vars(owner), setattr)
-        undo = functools.partial(assign, owner, name, values[name]) if name in values else functools.partial(delattr, owner, name)
+        undo = (
+            functools.partial(assign, owner, name, values[name])
+            if name in values
+            else functools.partial(delattr, owner, name)
+        )
         assign(owner, name, value)
         return undo
 
     def wrap(self, owner: Any, name: str, wrapper: Callable[..., Any]) -> Undo:
         """Replaces a function or a method. `wrapper` gets the usual one, and then the caller's arguments."""
         usual = getattr(owner, name)
-        return self.replace(owner, name, functools.wraps(usual)(lambda *args, **kwargs: wrapper(usual, *args, **kwargs)))
+        return self.replace(
+            owner, name, functools.wraps(usual)(lambda *args, **kwargs: wrapper(usual, *args, **kwargs))
+        )
 
     def override(self, obj: object, name: str, method: object) -> Undo:
         """Gives one object another method, through a subclass. Its copies and pickles have the original class.
 
-        An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as its state.
+        An attribute would not do: Python looks for `__iter__` in the class, and a scheduler saves its attributes as
+        its state.
         """
         self._check(name)
         kind: Any = type(obj)
@@ -56,7 +63,8 @@ class Patch:
         def reduce(own: object, protocol: int) -> tuple[Any, ...]:
             return (object.__new__, (original,), *original.__reduce_ex__(own, max(protocol, 2))[2:])
 
-        set_class = functools.partial(object.__dict__["__class__"].__set__, obj)  # Some wrappers have a property of that name.
+        # Some wrappers have a property of that name.
+        set_class = functools.partial(object.__dict__["__class__"].__set__, obj)
         members = {name: method, "__reduce_ex__": reduce, "__module__": kind.__module__, "_original_class": original}
         set_class(type(kind.__name__, (kind,), members))
         return functools.partial(set_class, kind)
@@ -67,22 +75,53 @@ class Patch:
 
 def describe() -> list[dict[str, str]]:
     """Returns the registry as `paceline doctor --json` prints it."""
-    return [dataclasses.asdict(patch) | {"tested": TESTED[patch.package]} for patch in globals().values() if isinstance(patch, Patch)]
+    return [
+        dataclasses.asdict(patch) | {"tested": TESTED[patch.package]}
+        for patch in globals().values()
+        if isinstance(patch, Patch)
+    ]
 
 
 # ---- for the whole process ----
 
-IMPORTS = Patch("python", "the import of PyTorch and the frameworks", "exec_module", "The run attaches without a line in the script.")
-SAVE = Patch("torch", "torch", "save", "The workers of a machine may save to one path, and a resumed script may replace a better file.")
-SAFETENSORS = Patch("torch", "safetensors.torch", "save_file", "A resumed script would replace the files of the epochs that it passes.")
-WRITE_BYTES = Patch("python", "pathlib.Path", "write_bytes", "A script may give torch.save a buffer, and write the file itself.")
+IMPORTS = Patch(
+    "python",
+    "the import of PyTorch and the frameworks",
+    "exec_module",
+    "The run attaches without a line in the script.",
+)
+SAVE = Patch(
+    "torch",
+    "torch",
+    "save",
+    "The workers of a machine may save to one path, and a resumed script may replace a better file.",
+)
+SAFETENSORS = Patch(
+    "torch", "safetensors.torch", "save_file", "A resumed script would replace the files of the epochs that it passes."
+)
+WRITE_BYTES = Patch(
+    "python", "pathlib.Path", "write_bytes", "A script may give torch.save a buffer, and write the file itself."
+)
 EXIT = Patch("python", "sys", "exit", "Python tells no exit handler whether the script has failed.")
-RENDEZVOUS = Patch("torch", "the rendezvous handlers", "env tcp file", "The workers would compete for a port. No hook replaces a scheme.")
+RENDEZVOUS = Patch(
+    "torch",
+    "the rendezvous handlers",
+    "env tcp file",
+    "The workers would compete for a port. No hook replaces a scheme.",
+)
 DDP = Patch("torch", "DistributedDataParallel", "forward", "Its reducer would overwrite the run's mean gradient.")
 LOSSES = Patch(
-    "torch", "torch._C._nn", "cross_entropy_loss nll_loss_nd", "A part weighs as much as its labels. A mode would slow each operator."
+    "torch",
+    "torch._C._nn",
+    "cross_entropy_loss nll_loss_nd",
+    "A part weighs as much as its labels. A mode would slow each operator.",
 )
-BACKWARD = Patch("torch", "torch.autograd", "backward", "No hook shows the loss before its backward pass, or that a script trains at all.")
+BACKWARD = Patch(
+    "torch",
+    "torch.autograd",
+    "backward",
+    "No hook shows the loss before its backward pass, or that a script trains at all.",
+)
 CLIPPING = Patch(
     "torch",
     "torch.nn.utils",
@@ -90,25 +129,56 @@ CLIPPING = Patch(
     "Under --sync only the servers have a batch's gradient.",
 )
 CONSTRUCTORS = Patch(
-    "torch", "optimizers, schedulers, GradScaler and AveragedModel", "__new__ __init__ __setstate__", "A script need not prepare them."
+    "torch",
+    "optimizers, schedulers, GradScaler and AveragedModel",
+    "__new__ __init__ __setstate__",
+    "A script need not prepare them.",
 )
-HUB = Patch("transformers", "Hugging Face's base classes", "save_pretrained push_to_hub", "One worker saves, and its files come home.")
-WANDB = Patch("wandb", "wandb", "init", "A resumed script goes on with its runs. A variable would give all of them one id.")
-EXCEPTHOOK = Patch("python", "sys", "excepthook", "The host shows Paceline's own errors once, and an error about RANK gets advice.")
+HUB = Patch(
+    "transformers",
+    "Hugging Face's base classes",
+    "save_pretrained push_to_hub",
+    "One worker saves, and its files come home.",
+)
+WANDB = Patch(
+    "wandb", "wandb", "init", "A resumed script goes on with its runs. A variable would give all of them one id."
+)
+EXCEPTHOOK = Patch(
+    "python", "sys", "excepthook", "The host shows Paceline's own errors once, and an error about RANK gets advice."
+)
 
 # ---- where another process may write the same files, or after the first torch.save to a file ----
 
-FILES = Patch("python", "os", "rename replace link remove unlink", "Another worker may have moved a file that torch.save has written.")
-COPY = Patch("python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one.")
+FILES = Patch(
+    "python",
+    "os",
+    "rename replace link remove unlink",
+    "Another worker may have moved a file that torch.save has written.",
+)
+COPY = Patch(
+    "python", "shutil", "copyfile", "A late worker would copy a newer checkpoint over the main worker's best one."
+)
 
 # ---- during an audit ----
 
-BATCH_NORM = Patch("torch", "torch", "batch_norm", "An audit needs other statistics, and a dispatch mode cannot change the derivative.")
+BATCH_NORM = Patch(
+    "torch",
+    "torch",
+    "batch_norm",
+    "An audit needs other statistics, and a dispatch mode cannot change the derivative.",
+)
 
 # ---- on the objects that train ----
 
-OPTIMIZER = Patch("torch", "the optimizer, scheduler and scaler", "step update", "A hook cannot leave out a step that must not count.")
-AVERAGE = Patch("torch", "a registered AveragedModel", "update_parameters", "Under --sync it needs the steps of other workers too.")
+OPTIMIZER = Patch(
+    "torch",
+    "the optimizer, scheduler and scaler",
+    "step update",
+    "A hook cannot leave out a step that must not count.",
+)
+AVERAGE = Patch(
+    "torch", "a registered AveragedModel", "update_parameters", "Under --sync it needs the steps of other workers too."
+)
 LOADER = Patch(
     "torch",
     "the training loader and its sampler",
@@ -127,29 +197,39 @@ SHARDING = Patch(
 TRAINER = Patch(
     "transformers",
     "Trainer and its parts",
-    "__init__ main_process_first distributed_state train set_initial_training_values create_optimizer get_batch_samples training_step "
-    "log on_train_begin on_step_end on_epoch_end call_event backward hyperparameter_search save_model _maybe_log_save_evaluate "
+    "__init__ main_process_first distributed_state train set_initial_training_values create_optimizer "
+    "get_batch_samples training_step "
+    "log on_train_begin on_step_end on_epoch_end call_event backward hyperparameter_search save_model "
+    "_maybe_log_save_evaluate "
     "_save_checkpoint on_save _n_gpu _train_batch_size evaluation_loop prediction_step",
     "A callback can neither choose the batches, nor weight the loss, nor bring another worker's evaluation.",
 )
 ACCELERATE = Patch(
     "accelerate",
     "Accelerator and PartialState",
-    "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process on_local_main_process "
+    "prepare accumulate save_state skip_first_batches is_main_process is_local_main_process on_main_process "
+    "on_local_main_process "
     "load_state save_model wait_for_everyone _is_overflow",
     "The run needs the prepared objects, and only the main worker writes files.",
 )
 FABRIC = Patch(
     "lightning",
     "Fabric and its strategy",
-    "__init__ setup_module setup_optimizer process_dataloader is_global_zero barrier save_checkpoint rank_zero_first print rank",
+    "__init__ setup_module setup_optimizer process_dataloader is_global_zero barrier save_checkpoint "
+    "rank_zero_first print rank",
     "The run needs the objects that the script sets up, and only the main worker writes files.",
 )
-TUNER = Patch("lightning", "Tuner and its callbacks", "lr_find scale_batch_size", "Each worker tunes by itself, and no hook shows that.")
+TUNER = Patch(
+    "lightning",
+    "Tuner and its callbacks",
+    "lr_find scale_batch_size",
+    "Each worker tunes by itself, and no hook shows that.",
+)
 LIGHTNING = Patch(
     "lightning",
     "Lightning's Trainer and its loops",
-    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx _make_zero_grad_fn "
+    "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx "
+    "_make_zero_grad_fn "
     "resume_start callbacks log on_train_batch_end",
     "A strategy cannot choose the batches, or say when a step ends.",
 )

@@ -1,10 +1,11 @@
 """Lets all workers call `torch.save` with one path, and then rename, link, copy or remove that file.
 
-The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main worker's file alone,
-and waits until the main worker has done the same thing. It writes all other paths as the script asks, and notes them in `saved_files`.
+The main worker claims each path that it writes, with a marker in the run's folder. Another worker leaves the main
+worker's file alone, and waits until the main worker has done the same thing. It writes all other paths as the script
+asks, and notes them in `saved_files`.
 
-A new file takes the place of the old one, because any other worker may be reading it, also from another machine. A file that the script
-has open, or that cannot be replaced, is written in place.
+A new file takes the place of the old one, because any other worker may be reading it, also from another machine. A
+file that the script has open, or that cannot be replaced, is written in place.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ class _Wrapped:
 class SharedFiles:
     """Wraps a worker's file operations.
 
-    `position` returns the script's moment, and whether it is behind the run. `is_trained` says whether its model has weights of the run.
+    `position` returns the script's moment, and whether it is behind the run. `is_trained` says whether its model has
+    weights of the run.
     """
 
     def __init__(
@@ -70,10 +72,14 @@ class SharedFiles:
         self._process = os.getpid()
         self._has_other_writers = settings.locals > 1 or self._old.may_find_some()
         self._follow_saved_files: Callable[[], None] = lambda: None
-        self._known: dict[str, object] = {}  # Paths that the script has saved to, each with the identity of this worker's last file there.
+        # Paths that the script has saved to, each with the identity of this worker's last file there.
+        self._known: dict[str, object] = {}
 
     def install(self) -> None:
-        """Without other writers, no path is shared before it is saved. So `os` and `shutil` stay as they are until then."""
+        """Without other writers, no path is shared before it is saved.
+
+        So `os` and `shutil` stay as they are until then.
+        """
         _patches.SAVE.replace(torch, "save", _Wrapped(torch.save, self.save, "torch"))
         self._follow_saved_files = functools.cache(self._wrap_file_operations)
         _patches.WRITE_BYTES.wrap(pathlib.Path, "write_bytes", self.write_bytes)
@@ -81,7 +87,12 @@ class SharedFiles:
             self._follow_saved_files()
 
     def _wrap_file_operations(self) -> None:
-        wrappers: dict[str, _Function] = {"link": self.copy, "copyfile": self.copy, "rename": self.move, "replace": self.move}
+        wrappers: dict[str, _Function] = {
+            "link": self.copy,
+            "copyfile": self.copy,
+            "rename": self.move,
+            "replace": self.move,
+        }
         wrappers |= {"remove": self.remove, "unlink": self.remove}
         for patch, module in ((_patches.FILES, os), (_patches.COPY, shutil)):
             for name in patch.names.split():
@@ -98,7 +109,9 @@ class SharedFiles:
             usual(obj, f, *args, **kwargs)
 
     def write_bytes(self, original: Callable[[pathlib.Path, bytes], int], path: pathlib.Path, data: bytes) -> int:
-        """A script may save into a buffer once, and write these bytes to several files, such as its last and its best model."""
+        """A script may save into a buffer once, and write these bytes to several files, such as its last and its best
+        model.
+        """
         is_saved = isinstance(data, (bytes, bytearray, memoryview)) and _ARCHIVE.match(bytes(data[:512]))
         if not is_saved or os.getpid() != self._process or not _name_of(path):
             return original(path, data)
@@ -118,7 +131,8 @@ class SharedFiles:
             return
         saved_folders.note_file(name)
         with self._in_turn(name, source), self._locked():
-            if self._is_foreign(source) or (not os.path.exists(source) and os.path.exists(name)):  # Another worker has moved it.
+            # Another worker has moved it.
+            if self._is_foreign(source) or (not os.path.exists(source) and os.path.exists(name)):
                 return
             if self._is_kept(name):
                 saving.unlink(source)
@@ -126,8 +140,15 @@ class SharedFiles:
                 self._publish(source, name)
 
     def remove(self, usual: _Function, path: Any, **kwargs: Any) -> None:
-        """Another worker may have removed a shared file already. A script may remove its best model before it links a new one there."""
-        if self._known and (name := _name_of(path)) and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
+        """Another worker may have removed a shared file already.
+
+        A script may remove its best model before it links a new one there.
+        """
+        if (
+            self._known
+            and (name := _name_of(path))
+            and (name in self._known or self._is_foreign(name) or self._is_like_known(name))
+        ):
             with self._locked(), contextlib.suppress(FileNotFoundError):
                 if not self._is_foreign(name):
                     self._old.keep(name)
@@ -136,7 +157,10 @@ class SharedFiles:
             usual(path, **kwargs)
 
     def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
-        """Each worker has emptied the file by opening it. They write one after another, so the last one leaves a whole file."""
+        """Each worker has emptied the file by opening it.
+
+        They write one after another, so the last one leaves a whole file.
+        """
         self._old.warn_of_loss(name)
         with self._in_turn(name, name), saving.locked(self._marker("lock of open files"), _WRITE_SECONDS):
             write()
@@ -145,7 +169,10 @@ class SharedFiles:
             self._note_writer(name)
         if not self._leads() and self._marker(name).exists() and not self._has_warned:
             self._has_warned = True
-            text = "paceline: several workers open %s for torch.save, so it may not be the main worker's file. Give torch.save the path"
+            text = (
+                "paceline: several workers open %s for torch.save, so it may not be the main worker's file. "
+                "Give torch.save the path"
+            )
             logger.warning(text, name)
 
     def _write(self, name: str, source: str, write: Callable[[str], object]) -> None:
@@ -176,7 +203,10 @@ class SharedFiles:
         self._note_writer(name)
 
     def _note_writer(self, name: str) -> None:
-        """A main worker that is behind may have chosen its best model, and never save another. Only its initial weights are stale."""
+        """A main worker that is behind may have chosen its best model, and never save another.
+
+        Only its initial weights are stale.
+        """
         board, (_, is_behind) = self._board(), self._position()
         kind: saved_files.Kind
         if board and board.is_main:
@@ -187,7 +217,10 @@ class SharedFiles:
 
     @contextlib.contextmanager
     def _in_turn(self, name: str, source: str) -> Iterator[None]:
-        """The main worker claims the path before the block. Another worker waits for it if it has touched the path or the source."""
+        """The main worker claims the path before the block.
+
+        Another worker waits for it if it has touched the path or the source.
+        """
         board, (moment, _) = self._board(), self._position()
         assert board
         self._follow_saved_files()
@@ -196,7 +229,11 @@ class SharedFiles:
         if leads := self._leads():
             with self._locked(), contextlib.suppress(OSError):
                 self._marker(name).touch()
-        elif self._marker(name).exists() or self._marker(source).exists() or (source != name and not os.path.exists(source)):
+        elif (
+            self._marker(name).exists()
+            or self._marker(source).exists()
+            or (source != name and not os.path.exists(source))
+        ):
             board.await_save(name, moment, stamp)
         yield
         if leads:
@@ -205,7 +242,8 @@ class SharedFiles:
     def _leads(self) -> bool:
         """Says whether this worker writes the shared files.
 
-        A main worker that is behind the run does not, because it would save the newest weights under the name of an old epoch.
+        A main worker that is behind the run does not, because it would save the newest weights under the name of an
+        old epoch.
         """
         board = self._board()
         return board is not None and board.is_main and not self._position()[1]
@@ -223,7 +261,9 @@ class SharedFiles:
         return path.exists() and (path.parent, path.suffix) == (known.parent, known.suffix)
 
     def _is_kept(self, name: str) -> bool:
-        """A resumed script passes through the trained epochs with its initial weights, which must replace no older file."""
+        """A resumed script passes through the trained epochs with its initial weights, which must replace no older
+        file.
+        """
         _, is_behind = self._position()
         if self._is_foreign(name):
             return os.path.exists(name)
@@ -233,12 +273,16 @@ class SharedFiles:
         return saving.marker(self._folder(), name)
 
     def _locked(self) -> contextlib.AbstractContextManager[None]:
-        """Takes a lock, so that the main worker cannot claim a path after another worker has checked its marker and before it writes."""
+        """Takes a lock, so that the main worker cannot claim a path after another worker has checked its marker and
+        before it writes.
+        """
         return saving.locked(self._marker("lock"), _LOCK_SECONDS)
 
 
 def _is_pinned(name: str) -> bool:
-    """Says whether the file must stay the same file: this process has it open, or it is a mount point, as in a container."""
+    """Says whether the file must stay the same file: this process has it open, or it is a mount point, as in a
+    container.
+    """
     if not os.path.exists(name):
         return False
     for descriptor in os.listdir("/proc/self/fd"):
@@ -249,7 +293,10 @@ def _is_pinned(name: str) -> bool:
 
 
 def _follow_own_links(name: str) -> str:
-    """Another user's link must not choose the file that this user replaces. The kernel checks only links that it follows itself."""
+    """Another user's link must not choose the file that this user replaces.
+
+    The kernel checks only links that it follows itself.
+    """
     for _ in range(_MAX_LINKS):
         if not os.path.islink(name):
             return name
@@ -261,7 +308,9 @@ def _follow_own_links(name: str) -> str:
 
 
 def _name_of(path: object) -> str:
-    """Returns the absolute path of a regular or missing file in a folder that this process can write to, or else an empty string."""
+    """Returns the absolute path of a regular or missing file in a folder that this process can write to, or else an
+    empty string.
+    """
     if not isinstance(path, (str, os.PathLike)) or (os.path.exists(path) and not os.path.isfile(path)):
         return ""
     folder, name = os.path.split(os.fsdecode(path))

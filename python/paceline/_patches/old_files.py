@@ -33,7 +33,10 @@ class OldFiles:
         return self._settings.is_resumed or self._settings.is_remote or self._worker_marker().exists()
 
     def keep(self, name: str, duplicate: Callable[[str, str], object] = saving.link) -> None:
-        """Call it before the script replaces this file. A write in place would also change a link, so it needs a copy."""
+        """Call it before the script replaces this file.
+
+        A write in place would also change a link, so it needs a copy.
+        """
         if not self._is_at_risk(name) or not saving.has_content(name) or self._has_living_writer(name):
             return
         copies = [pathlib.Path(f"{name}.old{number}") for number in range(1, _COPIES + 1)]
@@ -44,24 +47,39 @@ class OldFiles:
             except OSError:  # The file system has no links.
                 saving.copy(name, part)
             saving.replace(part, copy)
-        self._warn(f"the script replaces {name}, but has lost variables such as its best loss. The older file is now {copy.name}")
+        self._warn(
+            f"the script replaces {name}, but has lost variables such as its best loss. "
+            f"The older file is now {copy.name}"
+        )
 
     def warn_of_loss(self, name: str) -> None:
         """The script has emptied this file by opening it."""
         if self._is_at_risk(name):
-            self._warn(f"the script has opened {name} itself, so the run cannot keep an older file there. Give torch.save the path")
+            self._warn(
+                f"the script has opened {name} itself, so the run cannot keep an older file there. "
+                "Give torch.save the path"
+            )
 
     def note_written(self, name: str) -> None:
         with contextlib.suppress(OSError):
-            saving.marker(self._settings.folder_now(), f"writer of {name}").write_text(f"{os.getpid()} {saving.identity(name)}")
+            saving.marker(self._settings.folder_now(), f"writer of {name}").write_text(
+                f"{os.getpid()} {saving.identity(name)}"
+            )
 
     def _is_at_risk(self, name: str) -> bool:
-        """A machine that has joined does not know whether the run was resumed. So it keeps the files that it has found."""
+        """A machine that has joined does not know whether the run was resumed.
+
+        So it keeps the files that it has found.
+        """
         settings = self._settings
         is_new_main = settings.is_main_now and settings.rank != 0
         is_first = (name, is_new_main) not in self._replaced
         self._replaced.add((name, is_new_main))
-        was_found = settings.rank != settings.local and (found := saving.identity(name)) is not None and found[1] < self._start_time * 1e9
+        was_found = (
+            settings.rank != settings.local
+            and (found := saving.identity(name)) is not None
+            and found[1] < self._start_time * 1e9
+        )
         return is_first and (self._is_restarted or settings.is_resumed or is_new_main or was_found)
 
     @functools.cached_property
@@ -79,14 +97,18 @@ class OldFiles:
     def _has_living_writer(self, name: str) -> bool:
         """Another worker of this machine may have come to the same line first."""
         with contextlib.suppress(OSError, ValueError):
-            process, identity = saving.marker(self._settings.folder_now(), f"writer of {name}").read_text().split(" ", 1)
+            process, identity = (
+                saving.marker(self._settings.folder_now(), f"writer of {name}").read_text().split(" ", 1)
+            )
             return identity == str(saving.identity(name)) and saving.is_alive(int(process))
         return False
 
     def _warn(self, text: str) -> None:
         self._warnings += 1
         if self._warnings <= _WARNINGS:
-            logger.warning("paceline: %s%s", text, ". Further files get no such message" if self._warnings == _WARNINGS else "")
+            logger.warning(
+                "paceline: %s%s", text, ". Further files get no such message" if self._warnings == _WARNINGS else ""
+            )
 
 
 of_worker = functools.cache(OldFiles)

@@ -32,8 +32,12 @@ def install() -> None:
 def report_batch(backend: Backend, samples: int) -> None:
     """Tells a user who comes from several GPUs that the batch of one process is now the whole batch."""
     if samples and distributed.is_available() and distributed.is_initialized() and distributed.get_world_size() == 1:
-        text = f"the script trains as under torchrun with one process, so the workers share a batch of {samples} samples"
-        backend.report(Effect.NOTE, "torchrun", f"{text}. To train as with N processes, multiply the script's batch size by N")
+        text = (
+            f"the script trains as under torchrun with one process, so the workers share a batch of {samples} samples"
+        )
+        backend.report(
+            Effect.NOTE, "torchrun", f"{text}. To train as with N processes, multiply the script's batch size by N"
+        )
 
 
 def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:
@@ -41,7 +45,9 @@ def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -
     query = dict(urllib.parse.parse_qsl(urllib.parse.urlparse(url).query))
     size = query.get("world_size") or os.environ.get("WORLD_SIZE")
     if size is None:
-        raise InvalidArgument("init_process_group() needs the variables of torchrun, such as WORLD_SIZE", "add --torchrun-env")
+        raise InvalidArgument(
+            "init_process_group() needs the variables of torchrun, such as WORLD_SIZE", "add --torchrun-env"
+        )
     if int(size) != 1:
         return usual(url, **options)
     return iter([(distributed.HashStore(), 0, 1)])  # type: ignore[attr-defined]

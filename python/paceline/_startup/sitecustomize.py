@@ -1,4 +1,7 @@
-"""Python runs this file at the start of each process of `paceline run`. It calls `paceline._attach` after the import of each framework."""
+"""Python runs this file at the start of each process of `paceline run`.
+
+It calls `paceline._attach` after the import of each framework.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,15 @@ _HOOKS = {
     "lightning.fabric": "to_fabric",
     "lightning_fabric": "to_fabric",
 }
-_TORCHRUN_VARIABLES = {"RANK", "LOCAL_RANK", "GROUP_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT"}
+_TORCHRUN_VARIABLES = {
+    "RANK",
+    "LOCAL_RANK",
+    "GROUP_RANK",
+    "WORLD_SIZE",
+    "LOCAL_WORLD_SIZE",
+    "MASTER_ADDR",
+    "MASTER_PORT",
+}
 
 
 class _Finder:
@@ -34,8 +45,14 @@ class _Finder:
         random.random()  # The first draw changes the whole state.
         self._first_state = _random_state()
 
-    def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        others = (finder for finder in sys.meta_path if name in _HOOKS and finder is not self and hasattr(finder, "find_spec"))
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        others = (
+            finder
+            for finder in sys.meta_path
+            if name in _HOOKS and finder is not self and hasattr(finder, "find_spec")
+        )
         spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
         if spec and spec.loader:
             load = spec.loader.exec_module
@@ -51,34 +68,48 @@ class _Finder:
 
 
 def _attach(module: ModuleType, first_state: object) -> None:
-    """A launcher such as `trl` trains in a child process. So the variable stays until this process uses the package."""
+    """A launcher such as `trl` trains in a child process.
+
+    So the variable stays until this process uses the package.
+    """
     text = os.environ.get("PACELINE_WORKER")
     hooks = importlib.import_module("paceline._attach")
     if text:
         os.environ["PACELINE_WORKER"] = json.dumps(json.loads(text) | {"is_child": True})
     if settings := hooks.environment.settings:
-        if not settings.is_child and _random_state() == first_state:  # `seed_alike` cannot tell whether the script has seeded it.
+        # `seed_alike` cannot tell whether the script has seeded it.
+        if not settings.is_child and _random_state() == first_state:
             random.seed(settings.seed)
         getattr(hooks, _HOOKS[module.__name__])(module)
 
 
 def _random_state() -> object:
-    """Returns the state of Python's generator without its position. A seed changes it, but a few further draws do not."""
+    """Returns the state of Python's generator without its position.
+
+    A seed changes it, but a few further draws do not.
+    """
     return random.getstate()[1][:-1]
 
 
 def _advise_torchrun_env(
     original: Callable[..., None], kind: type[BaseException], error: BaseException, trace: TracebackType | None
 ) -> None:
-    """Adds a line to the traceback if the error concerns a missing variable of torchrun. A script may read one before any import."""
+    """Adds a line to the traceback if the error concerns a missing variable of torchrun.
+
+    A script may read one before any import.
+    """
     original(kind, error, trace)
     words = set(re.findall(r"\w+", str(error)))
-    while trace and "NoneType" in words:  # The error of `int(os.getenv("RANK"))` does not name the variable, but the code does.
+    # The error of `int(os.getenv("RANK"))` does not name the variable, but the code does.
+    while trace and "NoneType" in words:
         words.update(constant for constant in trace.tb_frame.f_code.co_consts if isinstance(constant, str))
         trace = trace.tb_next
     missing = sorted(name for name in _TORCHRUN_VARIABLES if name in words and name not in os.environ)
     if missing:
-        print(f"paceline: {missing[0]} is not set. If the script needs the variables of torchrun, add --torchrun-env", file=sys.stderr)
+        print(
+            f"paceline: {missing[0]} is not set. If the script needs the variables of torchrun, add --torchrun-env",
+            file=sys.stderr,
+        )
 
 
 def _run_hidden_file() -> None:
@@ -98,4 +129,5 @@ if __name__ == "sitecustomize":
     finally:
         if "PACELINE_WORKER" in os.environ:
             sys.meta_path.insert(0, _Finder())
-            sys.excepthook = functools.partial(_advise_torchrun_env, sys.excepthook)  # This is the entry EXCEPTHOOK of `_patches`.
+            # This is the entry EXCEPTHOOK of `_patches`.
+            sys.excepthook = functools.partial(_advise_torchrun_env, sys.excepthook)

@@ -21,7 +21,17 @@ _COMPARED = 32  # Values of a tensor that stand for it.
 _WATCHED = 4  # Tensors of each registered average.
 _DEPTH = 4  # Attributes and items between an owner and a tensor, as in `callback.ema.shadow[0]["weight"]`.
 _MAX_ITEMS = 5000  # A longer container holds data.
-_NO_AVERAGES = (int, float, str, type, types.ModuleType, *weakref.ProxyTypes, torch.optim.Optimizer, Dataset, DataLoader)
+_NO_AVERAGES = (
+    int,
+    float,
+    str,
+    type,
+    types.ModuleType,
+    *weakref.ProxyTypes,
+    torch.optim.Optimizer,
+    Dataset,
+    DataLoader,
+)
 
 
 class Averages:
@@ -40,11 +50,16 @@ class Averages:
     def has_unregistered(self) -> bool:
         """Whether the script has updated an `AveragedModel` that is no part of a registered average."""
         counts = [model.n_averaged for model in instances.of(AveragedModel) if model not in self.registered]
-        return any(_compat.count_writes([count]) and count.data_ptr() not in _addresses(self.registered) for count in counts)
+        return any(
+            _compat.count_writes([count]) and count.data_ptr() not in _addresses(self.registered) for count in counts
+        )
 
     @property
     def is_stale(self) -> bool:
-        """Whether a replica has come without the averages that this worker updates. A script may do so on the main worker only."""
+        """Whether a replica has come without the averages that this worker updates.
+
+        A script may do so on the main worker only.
+        """
         return self._came_unmoved and self._has_moved and bool(self.registered)
 
     def have_moved(self) -> bool:
@@ -53,7 +68,9 @@ class Averages:
             return False
         watched, states = [], self.states()
         for values in states:
-            tensors = sorted(tensors_in(values), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim()))
+            tensors = sorted(
+                tensors_in(values), key=lambda tensor: (tensor.shape in self._trained_shapes, tensor.dim())
+            )
             watched += tensors[-_WATCHED:]
         before, self._seen = self._seen, [*_samples(watched), state.checksum(_numbers_in(states))]
         has_moved = len(before) == len(self._seen) and before != self._seen
@@ -61,24 +78,40 @@ class Averages:
         return has_moved
 
     def private_matrices(self, owners: Sequence[object], models: Sequence[torch.nn.Module]) -> list[torch.Tensor]:
-        """Returns the matrices among the owners' attributes that belong neither to a model nor to a registered average."""
+        """Returns the matrices among the owners' attributes that belong neither to a model nor to a registered
+        average.
+        """
         layers = [layer for model in models for layer in model.modules() if layer is not model]
         found, level = dict.fromkeys(map(id, (*layers, *self.registered))), list(owners)
         for depth in range(_DEPTH + 1):
-            new = {id(value): value for value in level if id(value) not in found and not issubclass(type(value), _NO_AVERAGES)}
+            new = {
+                id(value): value
+                for value in level
+                if id(value) not in found and not issubclass(type(value), _NO_AVERAGES)
+            }
             found |= new
             level = [child for value in new.values() for child in _children(value)] if depth < _DEPTH else []
         shared = _addresses([*self.registered, *([*model.parameters(), *model.buffers()] for model in models)])
-        return [one for one in found.values() if _is_plain(one) and self._is_matrix(one) and one.data_ptr() not in shared]
+        return [
+            one for one in found.values() if _is_plain(one) and self._is_matrix(one) and one.data_ptr() not in shared
+        ]
 
     def sample_copies(self, matrices: Sequence[torch.Tensor]) -> list[object]:
         """Returns some values of each matrix that is flat, or has the shape of a trained one."""
-        return _samples([one for one in matrices if one.is_floating_point() and (one.dim() == 1 or one.shape in self._trained_shapes)])
+        return _samples(
+            [
+                one
+                for one in matrices
+                if one.is_floating_point() and (one.dim() == 1 or one.shape in self._trained_shapes)
+            ]
+        )
 
     def may_hold_weights(self, owner: object, ignored: Sequence[str] = ()) -> bool:
         """Says whether the object has matrices, or something with a `state_dict`, among its attributes."""
         attributes = [value for name, value in getattr(owner, "__dict__", {}).items() if name not in ignored]
-        return any(hasattr(type(value), "state_dict") for value in attributes) or any(map(self._is_matrix, tensors_in(attributes)))
+        return any(hasattr(type(value), "state_dict") for value in attributes) or any(
+            map(self._is_matrix, tensors_in(attributes))
+        )
 
     def states(self) -> list[Any]:
         return list(map(_state_of, self.registered))
@@ -104,14 +137,22 @@ class Averages:
 def _children(value: Any) -> list[Any]:
     if isinstance(value, (dict, list, tuple)):
         items = value.values() if isinstance(value, dict) else value
-        holds_data = len(items) > _MAX_ITEMS or set(map(type, items)) <= {int, float, str}  # A Trainer's data may be lists of tokens.
+        # A Trainer's data may be lists of tokens.
+        holds_data = len(items) > _MAX_ITEMS or set(map(type, items)) <= {int, float, str}
         return [] if holds_data else list(items)
     attributes = {} if type(value).__module__.startswith("paceline.") else getattr(value, "__dict__", {})
-    return [*attributes.values(), *((*value.parameters(), *value.buffers()) if isinstance(value, torch.nn.Module) else ())]
+    return [
+        *attributes.values(),
+        *((*value.parameters(), *value.buffers()) if isinstance(value, torch.nn.Module) else ()),
+    ]
 
 
 def _is_plain(value: Any) -> TypeGuard[torch.Tensor]:
-    return type(value) in (torch.Tensor, torch.nn.Parameter) and value.layout is torch.strided and not (value.is_meta or value.is_nested)
+    return (
+        type(value) in (torch.Tensor, torch.nn.Parameter)
+        and value.layout is torch.strided
+        and not (value.is_meta or value.is_nested)
+    )
 
 
 def _addresses(holders: Sequence[Any]) -> set[int]:
@@ -119,7 +160,8 @@ def _addresses(holders: Sequence[Any]) -> set[int]:
 
 
 def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
-    samples = [sample_of(tensor.data.contiguous(), _COMPARED) for tensor in tensors]  # One row of a kernel would be too few values.
+    # One row of a kernel would be too few values.
+    samples = [sample_of(tensor.data.contiguous(), _COMPARED) for tensor in tensors]
     return [sample.nan_to_num().tolist() for sample in transfers.gather(samples)]
 
 
@@ -132,7 +174,10 @@ def _state_of(average: Any) -> Any:
 
 
 def _loaded(average: Any, values: Any) -> Any:
-    """Loads another worker's `_state_of`. Returns `average` itself if it can change in place, because the script refers to it."""
+    """Loads another worker's `_state_of`.
+
+    Returns `average` itself if it can change in place, because the script refers to it.
+    """
     if hasattr(average, "state_dict"):
         average.load_state_dict(values["state_dict"])
         state.load_attributes(average, values["attributes"])
@@ -155,5 +200,7 @@ def _loaded(average: Any, values: Any) -> Any:
 def _numbers_in(tree: Any) -> list[Any]:
     """Returns the plain numbers of a state, such as the counter of a warm-up."""
     if isinstance(tree, (dict, list)):
-        return [number for child in (tree.values() if isinstance(tree, dict) else tree) for number in _numbers_in(child)]
+        return [
+            number for child in (tree.values() if isinstance(tree, dict) else tree) for number in _numbers_in(child)
+        ]
     return [tree] if isinstance(tree, (int, float)) else []

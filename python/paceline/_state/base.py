@@ -1,4 +1,6 @@
-"""The base of merges: the float32 weights that all workers share. paceline/lockstep/worker/merger.h says what happens to it."""
+"""The base of merges: the float32 weights that all workers share. paceline/lockstep/worker/merger.h says what happens
+to it.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +22,11 @@ from paceline._state import sparse, state
 from paceline._state.tensors import Chunk, FlatModel, chunks_of
 from paceline.errors import Corruption, InvalidArgument
 
-# The weights that compete for a byte lie in one segment. With a prime number of tiles, they are in no common column of a tensor.
+# The weights that compete for a byte lie in one segment. With a prime number of tiles, they are in no common column of
+# a tensor.
 _SEGMENT = 509 * sparse.LANES * sparse.MAX_DEPTH
-# Shares of a device's free memory that the base may take. Before a merge, the optimizer and a whole batch may still need theirs.
+# Shares of a device's free memory that the base may take. Before a merge, the optimizer and a whole batch may still
+# need theirs.
 _IDLE_SHARE, _MERGING_SHARE = 1 / 16, 1 / 2
 _SCRATCH = 10  # Most copies of a segment that a merge makes.
 _HOST = torch.device("cpu")
@@ -40,7 +44,10 @@ class MergeTask:
 
 
 class Base:
-    """Keeps each segment on the device of its weights if there is room, and otherwise on the host. Buffers have their own segments."""
+    """Keeps each segment on the device of its weights if there is room, and otherwise on the host.
+
+    Buffers have their own segments.
+    """
 
     def __init__(self, model: FlatModel) -> None:
         self._model = model
@@ -91,7 +98,10 @@ class Base:
         return (segment.cpu() for segment in self._segments)
 
     def hash(self) -> int:
-        """Returns 64 bits that are not all 0. Checksums are three times as fast as SHA-256, and no peer chooses these weights."""
+        """Returns 64 bits that are not all 0.
+
+        Checksums are three times as fast as SHA-256, and no peer chooses these weights.
+        """
         return state.checksum([state.checksum(values) for values in self.values()])
 
     def equals_model(self) -> bool:
@@ -146,10 +156,16 @@ class Base:
         tensors, offsets = self._model.tensors(), self._model.offsets
         for name, tensor, begin, end in zip(self._model.names, tensors, offsets, offsets[1:]):
             if tensor.numel() != end - begin:
-                raise InvalidArgument(f"the size of '{name}' has changed during the training", "resize it before the training")
+                raise InvalidArgument(
+                    f"the size of '{name}' has changed during the training", "resize it before the training"
+                )
         owners: dict[object, int] = {}
-        for index, tensor in enumerate(tensors):  # Of two parameters on the same memory, only the first may write to it.
-            if tensor.data_ptr() and owners.setdefault((tensor.device, tensor.data_ptr(), tensor.numel()), index) != index:
+        # Of two parameters on the same memory, only the first may write to it.
+        for index, tensor in enumerate(tensors):
+            if (
+                tensor.data_ptr()
+                and owners.setdefault((tensor.device, tensor.data_ptr(), tensor.numel()), index) != index
+            ):
                 tensors[index] = tensor.detach().clone()
         for begin, end in itertools.pairwise(self._cuts):
             views: list[Tensor] = []
@@ -158,7 +174,9 @@ class Base:
             yield chunks_of(views, [0, *itertools.accumulate(view.numel() for view in views)])
 
     def _pairs(self) -> Iterator[tuple[Chunk, Tensor]]:
-        return ((chunk, segment[chunk.span]) for segment, chunks in zip(self._segments, self._chunks()) for chunk in chunks)
+        return (
+            (chunk, segment[chunk.span]) for segment, chunks in zip(self._segments, self._chunks()) for chunk in chunks
+        )
 
 
 def _new_segment(size: int, home: torch.device) -> Tensor:
@@ -191,7 +209,9 @@ def _moved(tensor: Tensor, device: torch.device) -> Tensor:
     return transfers.upload(tensor, device, tensor.dtype) if tensor.is_cpu else transfers.Download(tensor).result()
 
 
-def _merge_on_host(chunks: list[Chunk], base: Tensor, terms: list[sparse.Term], depth: int, groups: int | None) -> Tensor | None:
+def _merge_on_host(
+    chunks: list[Chunk], base: Tensor, terms: list[sparse.Term], depth: int, groups: int | None
+) -> Tensor | None:
     runs, copies = [], []
     for chunk in chunks:
         pieces = chunk.pieces
@@ -206,7 +226,9 @@ def _merge_on_host(chunks: list[Chunk], base: Tensor, terms: list[sparse.Term], 
     return out
 
 
-def _merge_tensors(chunks: list[Chunk], base: Tensor, terms: list[sparse.Term], depth: int, groups: int | None) -> Tensor | None:
+def _merge_tensors(
+    chunks: list[Chunk], base: Tensor, terms: list[sparse.Term], depth: int, groups: int | None
+) -> Tensor | None:
     def rounded(values: Tensor) -> Tensor:
         return torch.cat([values[chunk.span].to(chunk.dtype).float() for chunk in chunks])
 

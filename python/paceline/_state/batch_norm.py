@@ -1,6 +1,7 @@
 """Says how small a worker's part of a batch may be, if batch norm takes its statistics from that part.
 
-The statistics of a channel cover all samples and all pixels. So a part of large images may be smaller than a part of flat features.
+The statistics of a channel cover all samples and all pixels. So a part of large images may be smaller than a part of
+flat features.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from paceline._state.tensors import FlatModel
 _SHALLOW = 3  # Most layers of batch norm in a network that keeps many pixels.
 _MIN_SAMPLES = 2
 _ENOUGH_SAMPLES = 8
-_ENOUGH_VALUES = 64  # Values for each channel. The pixels of one image are correlated, so it takes more of them than of samples.
+# Values for each channel. The pixels of one image are correlated, so it takes more of them than of samples.
+_ENOUGH_VALUES = 64
 
 
 def min_samples(values_per_sample: float) -> int:

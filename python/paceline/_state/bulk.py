@@ -1,7 +1,7 @@
 """Handles many tensors with few operators.
 
-An operator costs the host microseconds, however small its tensor is, and a GPU is idle meanwhile. Nothing here keeps a script's tensor or a
-view of one. So the script may replace its gradients and buffers, or their data.
+An operator costs the host microseconds, however small its tensor is, and a GPU is idle meanwhile. Nothing here keeps a
+script's tensor or a view of one. So the script may replace its gradients and buffers, or their data.
 """
 
 from __future__ import annotations
@@ -32,7 +32,12 @@ def stackable(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
 
 def try_stack(tensors: list[torch.Tensor]) -> torch.Tensor | None:
     """Stacks two or more ordinary dense tensors. Returns None for all others."""
-    if len(tensors) > 1 and type(first := tensors[0]) is torch.Tensor and first.layout is torch.strided and not first.is_quantized:
+    if (
+        len(tensors) > 1
+        and type(first := tensors[0]) is torch.Tensor
+        and first.layout is torch.strided
+        and not first.is_quantized
+    ):
         with contextlib.suppress(RuntimeError):  # PyTorch checks the other tensors much faster than Python could.
             return torch.stack(tensors)
     return None

@@ -33,13 +33,18 @@ class Components:
     prepared: list[torch.nn.Module] = dataclasses.field(default_factory=list)  # A framework's models, trained or not.
 
     def add(self, obj: Any) -> None:
-        """Adds one object, without the wrappers of other packages. Raises InvalidArgument if it is of no known kind."""
+        """Adds one object, without the wrappers of other packages.
+
+        Raises InvalidArgument if it is of no known kind.
+        """
         group: list[Any]
         if isinstance(obj, torch.nn.Module):
             if any(type(layer).__module__.startswith(_SHARDED) for layer in obj.modules()):
                 refuse_sharding("FSDP or DeepSpeed")
             group = self.models
-        elif isinstance(obj, Optimizer) or (hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)):
+        elif isinstance(obj, Optimizer) or (
+            hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)
+        ):
             if hasattr(obj, "optimizer"):
                 self.wrappers[obj.optimizer] = obj
             group, obj = self.optimizers, getattr(obj, "optimizer", obj)
@@ -54,27 +59,42 @@ class Components:
             group.append(obj)
 
     def frozen_models(self) -> list[torch.nn.Module]:
-        """Returns the prepared models that are neither trained nor an average of the weights, such as a base model or a teacher."""
+        """Returns the prepared models that are neither trained nor an average of the weights, such as a base model or
+        a teacher.
+        """
         optimizers = [*self.optimizers, *instances.of(Optimizer)]
-        trained = {weight for optimizer in optimizers for group in getattr(optimizer, "param_groups", ()) for weight in group["params"]}
+        trained = {
+            weight
+            for optimizer in optimizers
+            for group in getattr(optimizer, "param_groups", ())
+            for weight in group["params"]
+        }
         changing = [*map(_compat.unwrap, self.models), *self.averages, *instances.of(AveragedModel)]
         return [model for model in self.prepared if model not in changing and trained.isdisjoint(model.parameters())]
 
     def complete(self) -> None:
-        """Adds the optimizers, schedulers and scalers of each kind that the script has given none of. A joiner needs their state too."""
+        """Adds the optimizers, schedulers and scalers of each kind that the script has given none of.
+
+        A joiner needs their state too.
+        """
         if self._find():
             gc.collect()  # An object that the script has replaced must not count.
             for component in self._find():
                 self.add(component)
 
     def add_newer(self) -> None:
-        """Adds the optimizers that the script has made since, with their schedulers. A wrapper shares the groups of its optimizer."""
+        """Adds the optimizers that the script has made since, with their schedulers.
+
+        A wrapper shares the groups of its optimizer.
+        """
         found = Components(self.models)
         found.complete()
         known = {id(group) for optimizer in self.optimizers for group in optimizer.param_groups}
         newer = [optimizer for optimizer in found.optimizers if id(optimizer.param_groups[0]) not in known]
         self.optimizers += newer
-        self.schedulers += [scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer]
+        self.schedulers += [
+            scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer
+        ]
 
     def _find(self) -> list[Any]:
         parameters = (parameter for model in self.models for parameter in model.parameters())
@@ -84,14 +104,27 @@ class Components:
             own = (parameter for group in optimizer.param_groups for parameter in group["params"])
             return min((numbers[parameter] for parameter in own if parameter in numbers), default=-1)
 
-        optimizers = [] if self.optimizers else [optimizer for optimizer in instances.of(Optimizer) if first_parameter(optimizer) >= 0]
+        optimizers = (
+            []
+            if self.optimizers
+            else [optimizer for optimizer in instances.of(Optimizer) if first_parameter(optimizer) >= 0]
+        )
         schedulers = [] if self.schedulers else instances.of(LRScheduler)
-        schedulers = [scheduler for scheduler in schedulers if hasattr(getattr(scheduler, "optimizer", None), "param_groups")]
+        schedulers = [
+            scheduler for scheduler in schedulers if hasattr(getattr(scheduler, "optimizer", None), "param_groups")
+        ]
         inner = [scheduler for outer in schedulers for scheduler in _compat.inner_schedulers(outer)]
-        groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}  # Fabric's wrapper has the same groups.
-        schedulers = [scheduler for scheduler in schedulers if scheduler not in inner and id(scheduler.optimizer.param_groups[0]) in groups]
+        # Fabric's wrapper has the same groups.
+        groups = {id(optimizer.param_groups[0]) for optimizer in (*self.optimizers, *optimizers)}
+        schedulers = [
+            scheduler
+            for scheduler in schedulers
+            if scheduler not in inner and id(scheduler.optimizer.param_groups[0]) in groups
+        ]
         return [
             *sorted(optimizers, key=first_parameter),
-            *sorted(schedulers, key=lambda scheduler: (first_parameter(scheduler.optimizer), type(scheduler).__name__)),
+            *sorted(
+                schedulers, key=lambda scheduler: (first_parameter(scheduler.optimizer), type(scheduler).__name__)
+            ),
             *([] if self.scalers else instances.of(torch.amp.GradScaler)),
         ]

@@ -1,8 +1,8 @@
 """Lets an edit of the optimizer's or a scheduler's settings take effect in a resumed run.
 
-A replica brings the settings of the script that has trained it, and would overwrite the edit. So it also says how that script has first
-made them. A script that has made them otherwise puts its own values back, as if it had had them from the first step.
-The run has refused all edits for which that is impossible (paceline/core/agreement.h).
+A replica brings the settings of the script that has trained it, and would overwrite the edit. So it also says how that
+script has first made them. A script that has made them otherwise puts its own values back, as if it had had them from
+the first step. The run has refused all edits for which that is impossible (paceline/core/agreement.h).
 """
 
 from __future__ import annotations
@@ -23,22 +23,36 @@ from paceline._state import state
 from paceline._state.schedules import Schedule
 
 Values = dict[str, Any]
-SettingFacts = Mapping[str, Mapping[str, str]]  # The values of the facts by their names, for the topics `optimizer` and `schedule`.
+# The values of the facts by their names, for the topics `optimizer` and `schedule`.
+SettingFacts = Mapping[str, Mapping[str, str]]
 
 
 class Edits:
-    """Keeps the settings of a script that has not trained yet. Without `facts`, the script takes the settings of each replica."""
+    """Keeps the settings of a script that has not trained yet.
 
-    def __init__(self, optimizers: Sequence[Optimizer] = (), schedules: Sequence[Schedule] = (), facts: SettingFacts | None = None) -> None:
+    Without `facts`, the script takes the settings of each replica.
+    """
+
+    def __init__(
+        self,
+        optimizers: Sequence[Optimizer] = (),
+        schedules: Sequence[Schedule] = (),
+        facts: SettingFacts | None = None,
+    ) -> None:
         self._facts = facts
         self._optimizers = [_FirstSettings(optimizer, schedules) for optimizer in optimizers] if facts else []
-        self._record: Values | None = {"facts": facts, "optimizers": [one.record for one in self._optimizers]} if facts else None
+        self._record: Values | None = (
+            {"facts": facts, "optimizers": [one.record for one in self._optimizers]} if facts else None
+        )
 
     def state_dict(self) -> Values | None:
         return self._record
 
     def apply(self, received: Values | None) -> bool:
-        """Call it after loading a replica, with the `state_dict()` of its script. Returns True if it has changed a schedule."""
+        """Call it after loading a replica, with the `state_dict()` of its script.
+
+        Returns True if it has changed a schedule.
+        """
         if not self._facts:
             self._record = received
         if not (self._facts and received):
@@ -60,9 +74,12 @@ class _FirstSettings:
         self._present = schedules  # A framework's hook may replace a scheduler in this list.
         self._schedules = [one for one in schedules if _belongs_to(one.scheduler, optimizer)]
         self._schedulers = [inner for one in self._schedules for inner in _with_parts(one.scheduler)]
-        self._shared = set(map(id, [optimizer.param_groups, *optimizer.param_groups]))  # A scheduler may refer to these.
+        # A scheduler may refer to these.
+        self._shared = set(map(id, [optimizer.param_groups, *optimizer.param_groups]))
         self._groups = [self._copy(group, without=state.MACHINE_OPTIONS) for group in optimizer.param_groups]
-        self._attributes = [self._copy(vars(scheduler), without=("optimizer", "step")) for scheduler in self._schedulers]
+        self._attributes = [
+            self._copy(vars(scheduler), without=("optimizer", "step")) for scheduler in self._schedulers
+        ]
         self.record: Values = {
             "rates": [_number(group.get("initial_lr", group.get("lr"))) for group in self._groups],
             "groups": list(map(_checksums, self._groups)),
@@ -70,14 +87,17 @@ class _FirstSettings:
         }
 
     def put_back(self, other: Values, has_other_schedule: bool) -> bool:
-        """Sets each value that the script of the record `other` has made otherwise. Returns True if the schedule has changed.
+        """Sets each value that the script of the record `other` has made otherwise.
+
+        Returns True if the schedule has changed.
 
         A rate keeps the factor by which it has decayed.
         """
         for number, group in enumerate(self._optimizer.param_groups[: len(self._groups)]):
             first, keys = self._groups[number], _other_keys(self.record["groups"][number], other["groups"][number])
             group.update(self._copy({key: first[key] for key in keys - {"lr"}}))
-            has_other_schedule |= bool(keys - self._optimizer.defaults.keys())  # A scheduler has added such keys, as `initial_lr`.
+            # A scheduler has added such keys, as `initial_lr`.
+            has_other_schedule |= bool(keys - self._optimizer.defaults.keys())
             if (rate := self.record["rates"][number]) != (old := other["rates"][number]):
                 _set_rate(group, rate * _number(group["lr"]) / old if old else rate)
         present = [one for one in self._present if _belongs_to(one.scheduler, self._optimizer)]
@@ -88,13 +108,21 @@ class _FirstSettings:
         return has_other_schedule
 
     def _put_back_attributes(self, other: Values) -> None:
-        """The script gives its scheduler a metric or a position, or chooses among several schedulers. So their state stays."""
-        for scheduler, first, own, old in zip(self._schedulers, self._attributes, self.record["attributes"], other["attributes"]):
+        """The script gives its scheduler a metric or a position, or chooses among several schedulers.
+
+        So their state stays.
+        """
+        for scheduler, first, own, old in zip(
+            self._schedulers, self._attributes, self.record["attributes"], other["attributes"]
+        ):
             vars(scheduler).update(self._copy({key: first[key] for key in _other_keys(own, old)}))
             _compat.refresh_last_rates(scheduler)
 
     def _replay(self, schedule: Schedule) -> None:
-        """Makes all the scheduler's steps again. Most schedulers compute a rate from the one before, so new attributes are not enough."""
+        """Makes all the scheduler's steps again.
+
+        Most schedulers compute a rate from the one before, so new attributes are not enough.
+        """
         steps = schedule.steps
         for group, first in zip(self._optimizer.param_groups, self._groups):
             _set_rate(group, first["lr"])
@@ -103,16 +131,27 @@ class _FirstSettings:
         schedule.replay(steps)
 
     def _copy(self, values: Mapping[str, Any], without: Collection[str] = ()) -> Values:
-        """Copies what a step or `load_state_dict` may change in place. `deepcopy` would follow a function to the whole model."""
+        """Copies what a step or `load_state_dict` may change in place.
+
+        `deepcopy` would follow a function to the whole model.
+        """
 
         def copied(value: Any) -> Any:
-            if id(value) in self._shared or inspect.isroutine(value) or isinstance(value, (torch.nn.Module, torch.nn.Parameter)):
+            if (
+                id(value) in self._shared
+                or inspect.isroutine(value)
+                or isinstance(value, (torch.nn.Module, torch.nn.Parameter))
+            ):
                 return value
             if type(value) in (list, tuple):
                 return type(value)(map(copied, value))
             if isinstance(value, torch.Tensor):
                 return value.clone()
-            return copy.copy(value) if callable(value) or isinstance(value, (dict, set, collections.deque, numpy.ndarray)) else value
+            return (
+                copy.copy(value)
+                if callable(value) or isinstance(value, (dict, set, collections.deque, numpy.ndarray))
+                else value
+            )
 
         return {key: copied(value) for key, value in values.items() if key not in without}
 
@@ -126,7 +165,9 @@ def _with_parts(scheduler: Any) -> list[Any]:
     """Returns the scheduler and those inside it, such as the one that follows a warm-up."""
     found = [scheduler]
     for outer in found:
-        values = [item for value in vars(outer).values() for item in (value if isinstance(value, (list, tuple)) else [value])]
+        values = [
+            item for value in vars(outer).values() for item in (value if isinstance(value, (list, tuple)) else [value])
+        ]
         found += [value for value in values if isinstance(value, LRScheduler) and value not in found]
     return found
 

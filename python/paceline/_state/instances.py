@@ -1,7 +1,8 @@
 """Records the optimizers, schedulers, scalers and averaged models that a worker's script constructs.
 
-A script often gives only some of these to `prepare`, and Fabric takes no scheduler at all. A worker that joins needs the state of all.
-The record also has their first settings, because a checkpoint that the script loads overwrites these.
+A script often gives only some of these to `prepare`, and Fabric takes no scheduler at all. A worker that joins needs
+the state of all. The record also has their first settings, because a checkpoint that the script loads overwrites
+these.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ class Making:
     """Says how the script has made an optimizer or a scheduler."""
 
     groups: list[dict[str, Any]] = dataclasses.field(default_factory=list)  # The settings of an optimizer's groups.
-    arguments: dict[str, Any] = dataclasses.field(default_factory=dict)  # The numbers that a scheduler's constructor has got.
+    # The numbers that a scheduler's constructor has got.
+    arguments: dict[str, Any] = dataclasses.field(default_factory=dict)
     is_overwritten: bool = False  # Whether `load_state_dict` has changed the settings of the groups.
 
 
@@ -45,8 +47,10 @@ def install() -> None:
         _alive[id(instance)] = instance
         making = making_of(instance)
         making.groups = making.groups or _settings_of(instance)
-        making.is_overwritten |= bool(before) and before != _settings_of(instance)  # `load_state_dict` calls `__setstate__`.
-        if isinstance(instance, swa_utils.AveragedModel):  # The write that has made a copy must not count as an update.
+        # `load_state_dict` calls `__setstate__`.
+        making.is_overwritten |= bool(before) and before != _settings_of(instance)
+        # The write that has made a copy must not count as an update.
+        if isinstance(instance, swa_utils.AveragedModel):
             instance.n_averaged = instance.n_averaged.clone()
 
     def allocate(kind: type, /, *args: Any, **kwargs: Any) -> object:
@@ -81,7 +85,9 @@ def _settings_of(instance: object) -> list[dict[str, Any]]:
 def _numbers_in(values: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the entries that are numbers or lists of numbers, each as a list."""
     lists = {key: list(value) if isinstance(value, (list, tuple)) else [value] for key, value in values.items()}
-    return {key: items for key, items in lists.items() if items and all(isinstance(item, (int, float)) for item in items)}
+    return {
+        key: items for key, items in lists.items() if items and all(isinstance(item, (int, float)) for item in items)
+    }
 
 
 def has_missed(optimizer: Optimizer) -> bool:
@@ -90,7 +96,11 @@ def has_missed(optimizer: Optimizer) -> bool:
 
 
 def wrappers_of(optimizer: Optimizer) -> list[Optimizer]:
-    return [outer for outer in list(_optimizers.values()) if any(value is optimizer for value in list(vars(outer).values()))]
+    return [
+        outer
+        for outer in list(_optimizers.values())
+        if any(value is optimizer for value in list(vars(outer).values()))
+    ]
 
 
 def of(*kinds: type) -> list[Any]:

@@ -31,7 +31,8 @@ class Norm:
             else:
                 large.append(values.view(-1))
         large += [_compat.flatten(small)] if small else []
-        self._squares = sum(values.dot(values).item() for values in large)  # This is several times as fast as `vector_norm`.
+        # This is several times as fast as `vector_norm`.
+        self._squares = sum(values.dot(values).item() for values in large)
         self._others = [transfers.number(_compat.total_norm(on_device)) for on_device in elsewhere.values()]
 
     def __float__(self) -> float:
@@ -39,7 +40,10 @@ class Norm:
 
 
 class GradientSampler:
-    """Condenses the gradients of a model to few tensors for `Norm`. It measures small gradients of one shape as a stack."""
+    """Condenses the gradients of a model to few tensors for `Norm`.
+
+    It measures small gradients of one shape as a stack.
+    """
 
     def __init__(self, parameters: Sequence[torch.Tensor]) -> None:
         self._groups: list[list[int]] = []
@@ -50,7 +54,10 @@ class GradientSampler:
 
     @torch.no_grad()
     def sample(self, gradients: Sequence[torch.Tensor | None], step: int | None) -> list[torch.Tensor]:
-        """The result has the norm of the small gradients and of a block of rows from each large one. Without a step, all rows count."""
+        """The result has the norm of the small gradients and of a block of rows from each large one.
+
+        Without a step, all rows count.
+        """
         sample = []
         for positions in self._groups:
             members = [gradient for position in positions if (gradient := gradients[position]) is not None]

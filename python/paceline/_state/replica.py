@@ -54,7 +54,8 @@ class Progress:
     is_aligned: bool = True  # Whether the script's last update came at the end of a step's last iteration.
     foreign_seeds: int = 0  # `Seeds.foreign_seeds` of the latest epoch that has a step.
     lacks_checkpoint: bool = False  # As in the setup, until the replica of a script with that checkpoint arrives.
-    has_refused_slices: bool = False  # Whether the run has ever kept batches whole. A resumed run audits anew, with other samples.
+    # Whether the run has ever kept batches whole. A resumed run audits anew, with other samples.
+    has_refused_slices: bool = False
 
     @property
     def carries_gradients(self) -> bool:
@@ -64,7 +65,8 @@ class Progress:
     def count_step(self, step: int, has_updated: bool, has_gradients: bool, epoch_steps: int) -> None:
         """This worker has made the step."""
         self.step = max(self.step, step + 1)
-        if has_updated and (step + 1 != self.epoch_start + epoch_steps or epoch_steps == 1):  # An epoch's last window may be short.
+        # An epoch's last window may be short.
+        if has_updated and (step + 1 != self.epoch_start + epoch_steps or epoch_steps == 1):
             self.period = min(self.period or self.open_steps + 1, self.open_steps + 1)
         self.open_steps = self.open_steps + 1 if has_gradients and not has_updated else 0
         self.is_aligned &= not self.open_steps
@@ -105,7 +107,10 @@ class Framework(Protocol):
     def state_dict(self) -> dict[str, Any]: ...
 
     def load_state_dict(self, values: dict[str, Any], progress: Progress, load_weights: Callable[[], None]) -> None:
-        """This comes before the rest of a replica at that position. It calls `load_weights` before it runs any code of the script."""
+        """This comes before the rest of a replica at that position.
+
+        It calls `load_weights` before it runs any code of the script.
+        """
 
 
 @dataclasses.dataclass
@@ -127,11 +132,13 @@ class Replica:
     kept_state: str = ""  # Path of a value that a restore could not copy, and that differs from the run's.
     framework: Framework | None = None
     has_decisions: Callable[[], bool] = lambda: False  # Whether the decisions that the script waits for have arrived.
-    next_own_step: int = 0  # Under a policy, the step of this worker's next batch. Other workers make the steps before it.
-    # Under a policy, the hyperparameters of the last step that this worker has counted. Further parts of that step need them, also after
-    # a resume, when the schedulers have moved on.
+    # Under a policy, the step of this worker's next batch. Other workers make the steps before it.
+    next_own_step: int = 0
+    # Under a policy, the hyperparameters of the last step that this worker has counted. Further parts of that step
+    # need them, also after a resume, when the schedulers have moved on.
     step_groups: list[dict[str, object]] = dataclasses.field(default_factory=list)
-    schedule_end: int | None = None  # Step after the schedule's last one, if it follows the steps. Only a run under a policy ends there.
+    # Step after the schedule's last one, if it follows the steps. Only a run under a policy ends there.
+    schedule_end: int | None = None
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
@@ -145,14 +152,30 @@ class Replica:
 
     @property
     def unknown_optimizers(self) -> list[object]:
-        """Optimizers and wrappers that may keep a copy of the weights, as Lookahead does. Their next step would then undo a merge."""
-        return [*(one for one in self.optimizers if not type(one).__module__.startswith(_KNOWN_OPTIMIZERS)), *self.unknown_wrappers]
+        """Optimizers and wrappers that may keep a copy of the weights, as Lookahead does.
+
+        Their next step would then undo a merge.
+        """
+        return [
+            *(one for one in self.optimizers if not type(one).__module__.startswith(_KNOWN_OPTIMIZERS)),
+            *self.unknown_wrappers,
+        ]
 
     @property
     def unknown_wrappers(self) -> list[object]:
-        """Wrappers of optimizers that Paceline does not know. The run can neither copy their state nor suppress their steps."""
-        found = [outer for inner in self.optimizers for outer in instances.wrappers_of(inner) if outer not in self.optimizers]
-        return [one for one in (*self.optimizer_wrappers, *found) if not type(one).__module__.startswith(_KNOWN_WRAPPERS)]
+        """Wrappers of optimizers that Paceline does not know.
+
+        The run can neither copy their state nor suppress their steps.
+        """
+        found = [
+            outer
+            for inner in self.optimizers
+            for outer in instances.wrappers_of(inner)
+            if outer not in self.optimizers
+        ]
+        return [
+            one for one in (*self.optimizer_wrappers, *found) if not type(one).__module__.startswith(_KNOWN_WRAPPERS)
+        ]
 
     def __post_init__(self) -> None:
         self.set_model(self.model)
@@ -174,25 +197,40 @@ class Replica:
         if step > progress.step:
             period = max(1, progress.period)
             updates = step // period - progress.step // period
-            progress.calls += progress.calls * (step - progress.step) // progress.step if progress.step else updates * len(self.optimizers)
+            progress.calls += (
+                progress.calls * (step - progress.step) // progress.step
+                if progress.step
+                else updates * len(self.optimizers)
+            )
             progress.step = step
             progress.updates += updates
             self.averages.missed_steps += updates
             for schedule in self.schedules:
                 schedule.skip_steps(updates)
 
-    def weights(self, create: Callable[[int], state.File] = state.in_memory, role: BaseRole = BaseRole.NONE) -> state.File:
+    def weights(
+        self, create: Callable[[int], state.File] = state.in_memory, role: BaseRole = BaseRole.NONE
+    ) -> state.File:
         """Returns the flat model in float32."""
         file, chunks = create(4 * self.model.size), chunks_of(self.model.tensors(), self.model.offsets)
-        pieces = (piece for chunk in chunks for piece in (chunk.pieces if chunk.device.type == "cpu" else [chunk.pack().cpu()]))
+        pieces = (
+            piece
+            for chunk in chunks
+            for piece in (chunk.pieces if chunk.device.type == "cpu" else [chunk.pack().cpu()])
+        )
         state.write(file, self.base.values() if role is BaseRole.SOURCE else (piece.float() for piece in pieces))
         return file
 
-    def snapshot(self, run_step: int, create: Callable[[int], state.File] = state.in_memory, is_brief: bool = False) -> state.File:
+    def snapshot(
+        self, run_step: int, create: Callable[[int], state.File] = state.in_memory, is_brief: bool = False
+    ) -> state.File:
         """Returns the state beside the weights, which have the run's steps before `run_step`."""
         self.skip_to(self.progress.run_start + run_step)
         optimizers = [optimizer.state_dict() for optimizer in self.optimizers]
-        own = {"attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers], "optimizers": optimizers}
+        own = {
+            "attributes": [state.own_attributes(optimizer) for optimizer in self.optimizers],
+            "optimizers": optimizers,
+        }
         return state.pack(
             {
                 "progress": dataclasses.asdict(self.progress),
@@ -204,7 +242,9 @@ class Replica:
                 "scalers": [scaler.state_dict() for scaler in self.scalers],
                 "order": self.order and self.order.state_dict(self.progress.epoch),
                 "tensors": self.model.inexact_tensors(),
-                "gradients": [parameter.grad for parameter in self.model.parameters] if self.progress.open_steps else None,
+                "gradients": [parameter.grad for parameter in self.model.parameters]
+                if self.progress.open_steps
+                else None,
                 "averages": self.averages.state_dict(),
                 "decisions": self.decisions and vars(self.decisions),
                 "framework": self.framework and self.framework.state_dict(),
@@ -214,7 +254,9 @@ class Replica:
         )
 
     def restore(self, weights: state.File | None, packed: state.File, role: BaseRole = BaseRole.NONE) -> None:
-        """Loads what `weights` and `snapshot` have given on another worker. Under a policy the servers send the weights.
+        """Loads what `weights` and `snapshot` have given on another worker.
+
+        Under a policy the servers send the weights.
 
         Raises
         ------
@@ -233,7 +275,9 @@ class Replica:
 
     def optimizer_hash(self) -> int:
         """Returns a checksum of what a brief snapshot lacks."""
-        return state.checksum([[state.own_attributes(one), one.state_dict() | {"param_groups": None}] for one in self.optimizers])
+        return state.checksum(
+            [[state.own_attributes(one), one.state_dict() | {"param_groups": None}] for one in self.optimizers]
+        )
 
     def take_decisions(self, packed: state.File) -> None:
         """Keeps the main worker's `Record`, unless it is old or damaged."""
@@ -241,7 +285,9 @@ class Replica:
             self._keep_newer(state.load(state.unpack(packed)))
 
     def mark_trained(self) -> None:
-        """Records the present weights as those of the last step or restore, so that a later change by the script can be noticed."""
+        """Records the present weights as those of the last step or restore, so that a later change by the script can
+        be noticed.
+        """
         self._fingerprint = _compat.count_writes(self.model.parameters), self.model.sample(2)
 
     def trained_sample(self) -> list[torch.Tensor]:
@@ -256,7 +302,10 @@ class Replica:
         return writes == _compat.count_writes(self.model.parameters) and self.model.still_has(values)
 
     def drift_sample(self, with_order: bool) -> list[float]:
-        """Returns numbers that are the same on all workers while their replicas are. The run compares them by their norm."""
+        """Returns numbers that are the same on all workers while their replicas are.
+
+        The run compares them by their norm.
+        """
         sample = [value for row in transfers.gather(self.model.sample()) for value in row.tolist()]
         if with_order and self.order and (digest := self.order.digest(self.progress.epoch)) is not None:
             sample.append(math.hypot(*sample) * (digest % 64) / 64)
@@ -271,9 +320,12 @@ class Replica:
             received["optimizers"] = [optimizer.state_dict() | {"param_groups": groups} for optimizer, groups in pairs]
             received["attributes"] = [{} for _ in self.optimizers]
         progress = Progress(**{name: type(own)(received["progress"][name]) for name, own in vars(Progress()).items()})
-        # Under a policy each epoch has its full length. So a script that has left a loop early is in an epoch that begins later.
+        # Under a policy each epoch has its full length. So a script that has left a loop early is in an epoch that
+        # begins later.
         is_in_epoch = progress.epoch_start <= progress.step or weights is None
-        if not is_in_epoch or not all(0 <= count < 2**62 for count in (progress.epoch_start, progress.step, progress.epoch)):
+        if not is_in_epoch or not all(
+            0 <= count < 2**62 for count in (progress.epoch_start, progress.step, progress.epoch)
+        ):
             raise ValueError(f"its position is {progress}")
         if received["decisions"]:
             self._keep_newer(received["decisions"])
@@ -281,13 +333,17 @@ class Replica:
             self.framework.load_state_dict(received["framework"], progress, lambda: self._load_weights(weights, role))
         for name in ("optimizers", "schedules"):  # The framework's hooks may have added a scheduler.
             if len(received[name]) != len(getattr(self, name)):
-                raise ValueError(f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}")
+                raise ValueError(
+                    f"it has {len(received[name])} {name}, and this script has {len(getattr(self, name))}"
+                )
         if self.order:
             self.order.load_state_dict(received["order"], progress.epoch)
         for schedule, values in zip(self.schedules, received["schedules"]):
             schedule.load_state_dict(values)
         self._load_weights(weights, role)
-        for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"], strict=True):
+        for optimizer, values, attributes in zip(
+            self.optimizers, received["optimizers"], received["attributes"], strict=True
+        ):
             state.load_optimizer(optimizer, state.load(values, optimizer.state_dict()))
             state.load_attributes(optimizer, attributes)
         for scaler, values in zip(self.scalers, received["scalers"]):  # A machine without a GPU may have none.
@@ -295,14 +351,20 @@ class Replica:
         vars(self.progress).update(vars(progress))
         self.step_groups = list(map(dict, received.get("step_groups", ())))
         loss = received.get("epoch_loss", {})
-        self.epoch_loss = EpochLoss(**{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()})
+        self.epoch_loss = EpochLoss(
+            **{name: type(own)(loss.get(name, own)) for name, own in vars(EpochLoss()).items()}
+        )
         self.averages.load_state_dict(received["averages"])
         if not self.edits.apply(received["settings"]):  # An edited schedule keeps its own values on purpose.
             self.kept_state = next(self._kept_values(received), self.kept_state)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
-        for parameter, gradient in zip(self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)):
-            parameter.grad = None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
+        for parameter, gradient in zip(
+            self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)
+        ):
+            parameter.grad = (
+                None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
+            )
 
     def _kept_values(self, received: dict[str, Any]) -> Iterator[str]:
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"]):
@@ -329,7 +391,17 @@ class Replica:
             self.base.load()
 
     def _keep_newer(self, values: dict[str, Any]) -> None:
-        events, ending = list(values.get("events", ())), None if values.get("ending") is None else dict(values["ending"])
-        record = Record(int(values["training"]), int(values["step"]), int(values["epochs"]), dict(values["entries"]), events, ending)
+        events, ending = (
+            list(values.get("events", ())),
+            None if values.get("ending") is None else dict(values["ending"]),
+        )
+        record = Record(
+            int(values["training"]),
+            int(values["step"]),
+            int(values["epochs"]),
+            dict(values["entries"]),
+            events,
+            ending,
+        )
         if self.decisions is None or record.position > self.decisions.position:
             self.decisions = record

@@ -12,7 +12,10 @@ from paceline._state.tensors import FlatModel
 
 
 class Savepoint:
-    """Keeps the buffers and the global generators. It copies no gradients, so the step must not add to those of earlier steps."""
+    """Keeps the buffers and the global generators.
+
+    It copies no gradients, so the step must not add to those of earlier steps.
+    """
 
     def __init__(self, model: FlatModel) -> None:
         self._model = model
@@ -25,5 +28,6 @@ class Savepoint:
         self._model.restore_buffers(self._buffers)
         if not self._model.added:  # A new layer keeps the weights that it has drawn.
             Generators().load(self._generators)
-        for parameter, had_gradient in zip(self._model.parameters, self._had_gradient):  # An optimizer skips None, but not zeros.
+        # An optimizer skips None, but not zeros.
+        for parameter, had_gradient in zip(self._model.parameters, self._had_gradient):
             parameter.grad = parameter.grad.zero_() if had_gradient and parameter.grad is not None else None

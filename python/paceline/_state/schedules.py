@@ -22,8 +22,8 @@ class Scheduler(Protocol):
 class Schedule:
     """Wraps the `step` of a scheduler, which stays the same object.
 
-    `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over batches.
-    The script's calls run inside `around`, which learns the arguments of a call.
+    `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over
+    batches. The script's calls run inside `around`, which learns the arguments of a call.
     """
 
     def __init__(
@@ -42,14 +42,21 @@ class Schedule:
         self._interval = ""  # One of "step", "epoch" and "other", once the script has shown it.
         self._follows_dummy = False
         self._is_checked = False
-        self._has_metric = False  # Whether the state comes from a worker that has given it the metric of the present step already.
+        # Whether the state comes from a worker that has given it the metric of the present step already.
+        self._has_metric = False
         self._in_step = 0  # Calls that the open step has made or used up.
-        self._ahead = 0  # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
+        # Calls of a step that has aborted after them. They stand in for the first calls of its repeat.
+        self._ahead = 0
         self.is_repeatable = not isinstance(scheduler, ReduceLROnPlateau)  # Whether its step takes no arguments.
-        self.release = _patches.OPTIMIZER.override(scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs))
+        self.release = _patches.OPTIMIZER.override(
+            scheduler, "step", lambda _, *args, **kwargs: self._on_step(*args, **kwargs)
+        )
 
     def expect(self, interval: str) -> None:
-        """A framework will call the scheduler after each "step" or "epoch". So it can catch up before its first call."""
+        """A framework will call the scheduler after each "step" or "epoch".
+
+        So it can catch up before its first call.
+        """
         self._interval = interval
 
     @property
@@ -71,7 +78,10 @@ class Schedule:
         self._is_checked = True
 
     def note_update(self, counts: bool) -> None:
-        """The script has called its optimizer. If that step does not count, neither does the scheduler's step that belongs to it."""
+        """The script has called its optimizer.
+
+        If that step does not count, neither does the scheduler's step that belongs to it.
+        """
         self._updates += counts
         self._has_metric &= not counts
         self._follows_dummy = not counts and not self._updates
@@ -84,7 +94,10 @@ class Schedule:
         self._ahead, self._in_step = self._ahead + self._in_step if is_aborted else 0, 0
 
     def skip_steps(self, count: int) -> None:
-        """Other workers have made these steps. If it is not clear yet that the scheduler follows steps, its next call catches up."""
+        """Other workers have made these steps.
+
+        If it is not clear yet that the scheduler follows steps, its next call catches up.
+        """
         self._missed += count
         self._has_metric &= not count
         if self._interval == "step" and not self._updates:
@@ -105,7 +118,10 @@ class Schedule:
 
     @property
     def steps(self) -> int:
-        """Steps that the scheduler has made. Its own count includes those before a checkpoint that the script has loaded."""
+        """Steps that the scheduler has made.
+
+        Its own count includes those before a checkpoint that the script has loaded.
+        """
         return int(getattr(self.scheduler, "last_epoch", self._calls))
 
     def replay(self, steps: int) -> None:
@@ -125,7 +141,10 @@ class Schedule:
         }
 
     def load_state_dict(self, received: dict[str, Any]) -> None:
-        """Goes on from another worker's scheduler. Load the optimizer afterwards, because this may change its learning rate."""
+        """Goes on from another worker's scheduler.
+
+        Load the optimizer afterwards, because this may change its learning rate.
+        """
         calls, self._updates, self._missed, self._ahead = map(int, received["counts"])
         self.is_repeatable &= bool(received["is_repeatable"])
         own, name = self._own_state(), type(self.scheduler).__name__
@@ -136,7 +155,8 @@ class Schedule:
         if own is not None:
             if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:
                 raise ValueError(f"the run has another scheduler than {name}")
-            self.scheduler.load_state_dict(fill_in(received["state"], self._own_state(), name))  # The calls may have changed a text.
+            # The calls may have changed a text.
+            self.scheduler.load_state_dict(fill_in(received["state"], self._own_state(), name))
         self._calls, self._interval = calls, str(received["interval"])
         self._has_metric = calls > 0 and not self._updates and self._interval == "epoch"
 
@@ -174,7 +194,8 @@ class Schedule:
     def _repeat(self, count: int) -> None:
         if count <= 0 or not self.is_repeatable:
             return
-        if (total := getattr(self.scheduler, "total_steps", None)) is not None:  # OneCycleLR raises an error beyond it.
+        # OneCycleLR raises an error beyond it.
+        if (total := getattr(self.scheduler, "total_steps", None)) is not None:
             count = min(count, total - getattr(self.scheduler, "last_epoch", 0))
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "Detected call")  # Other workers have called optimizer.step().

@@ -1,6 +1,7 @@
 """The codec of merges in its two forms: tensor operations for a device, and the C++ kernel for the host.
 
-paceline/algo/compression/sparse.h describes the format. Both forms give the same messages, and the same bits in the base.
+paceline/algo/compression/sparse.h describes the format. Both forms give the same messages, and the same bits in the
+base.
 """
 
 from __future__ import annotations
@@ -63,7 +64,9 @@ def decode(message: Tensor, depth: int, count: int) -> tuple[Tensor, Tensor]:
 
 def add(term: Term, depth: int, base: Tensor, weights: Tensor | None) -> None:
     """Adds the term to both vectors. Products are separate operations, because a fused one would round differently."""
-    indices, values = (None, term.message) if term.message.is_floating_point() else decode(term.message, depth, len(base))
+    indices, values = (
+        (None, term.message) if term.message.is_floating_point() else decode(term.message, depth, len(base))
+    )
     for target, factor in ((base, term.to_base), (weights, term.to_weights)):
         if target is not None and factor:
             target.add_(values * factor) if indices is None else target.scatter_add_(0, indices, values * factor)
@@ -85,13 +88,18 @@ class _KernelTerm(Structure):
 def merge_on_host(
     runs: Sequence[tuple[Tensor, torch.dtype]], base: Tensor, terms: Sequence[Term], depth: int, groups: int | None
 ) -> Tensor | None:
-    """Adds the terms and makes the next message, in one pass. Each run has contiguous float32 weights, and names their own type."""
+    """Adds the terms and makes the next message, in one pass.
+
+    Each run has contiguous float32 weights, and names their own type.
+    """
     out = empty(len(base), depth, groups) if groups else None
     run_table = b"".join(_KernelRun(run.data_ptr(), run.numel(), _DROPPED_BITS.get(dtype, 0)) for run, dtype in runs)
     term_table = b"".join(_KernelTerm(message.data_ptr(), message.shape[1], *factors) for message, *factors in terms)
     threads = min(torch.get_num_threads(), 1 + len(base) // _WEIGHTS_PER_THREAD)
     address = None if out is None else out.data_ptr()
     merge = library().paceline_sparse_merge
-    if merge(run_table, len(runs), base.data_ptr(), len(base), term_table, len(terms), depth, groups or 1, address, threads):
+    if merge(
+        run_table, len(runs), base.data_ptr(), len(base), term_table, len(terms), depth, groups or 1, address, threads
+    ):
         raise MemoryError("the machine has no memory or no thread for a merge")
     return out

@@ -21,8 +21,9 @@ _CASTS = (torch.Tensor.to, torch.Tensor.type_as)  # Their second tensor gives on
 class WeightStash(TorchFunctionMode):
     """Keeps a copy of the trained weights and the buffers in the host's memory.
 
-    The model has that copy from the first operation that autograd records until `swap_out`, and during passes that make targets. So
-    whatever else the script does in its loop, such as saving, validating or averaging, sees the true weights.
+    The model has that copy from the first operation that autograd records until `swap_out`, and during passes that
+    make targets. So whatever else the script does in its loop, such as saving, validating or averaging, sees the true
+    weights.
     """
 
     def __init__(self, model: FlatModel) -> None:
@@ -31,9 +32,11 @@ class WeightStash(TorchFunctionMode):
         self.buffers = self._moved_buffers = [buffer.clone() for buffer in model.buffers()]
         self._true: tuple[list[torch.Tensor], list[torch.Tensor]] | None = None
         self._sums: list[float] = []  # Sums of the stashed weights when they went into the model.
-        self._of_batch = WeakIdKeyDictionary()  # The tensors of the batch, and those that the script has computed from them.
+        # The tensors of the batch, and those that the script has computed from them.
+        self._of_batch = WeakIdKeyDictionary()
         self.is_updating = False  # Whether an optimizer or its hooks run. They need the true weights.
-        self.has_caught_write = False  # Whether a forward pass has changed the stashed weights in place of the true ones.
+        # Whether a forward pass has changed the stashed weights in place of the true ones.
+        self.has_caught_write = False
 
     @property
     def is_in_model(self) -> bool:
@@ -49,7 +52,9 @@ class WeightStash(TorchFunctionMode):
 
     @contextlib.contextmanager
     def in_forward_passes(self, samples: int) -> Iterator[None]:
-        """A pass without gradients belongs to the step if its input comes from the batch, or in training mode has `samples` rows."""
+        """A pass without gradients belongs to the step if its input comes from the batch, or in training mode has
+        `samples` rows.
+        """
         calls: list[bool] = []  # For each open call of a module, whether the true weights may return after it.
         self.is_updating = False
 
@@ -65,7 +70,11 @@ class WeightStash(TorchFunctionMode):
                 self.swap_out()
 
         hooks = torch.nn.modules.module
-        with hooks.register_module_forward_pre_hook(before), hooks.register_module_forward_hook(after, always_call=True), self:
+        with (
+            hooks.register_module_forward_pre_hook(before),
+            hooks.register_module_forward_hook(after, always_call=True),
+            self,
+        ):
             try:
                 yield
             finally:
@@ -83,11 +92,17 @@ class WeightStash(TorchFunctionMode):
         if self._is_of_batch(args[:1] if function in _CASTS else (args, kwargs)):
             self.follow(result)
         is_recorded = (
-            not (self._true or self.is_updating) and torch.is_grad_enabled() and isinstance(result, torch.Tensor) and result.grad_fn
+            not (self._true or self.is_updating)
+            and torch.is_grad_enabled()
+            and isinstance(result, torch.Tensor)
+            and result.grad_fn
         )
         if not is_recorded or any(result is argument for argument in args):
             return result
-        if not any(isinstance(getattr(node, "variable", None), torch.nn.Parameter) for node, _ in result.grad_fn.next_functions):
+        if not any(
+            isinstance(getattr(node, "variable", None), torch.nn.Parameter)
+            for node, _ in result.grad_fn.next_functions
+        ):
             if not any(isinstance(argument, torch.nn.Parameter) for argument in args):
                 return result
         self._swap_in()
@@ -107,7 +122,9 @@ class WeightStash(TorchFunctionMode):
         return torch.cat(transfers.gather(sums)).tolist()
 
     @clock.overhead
-    def _swap(self, weights: list[torch.Tensor], buffers: list[torch.Tensor]) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
+    def _swap(
+        self, weights: list[torch.Tensor], buffers: list[torch.Tensor]
+    ) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         model = self._model
         with torch.inference_mode(False), torch.no_grad():
             before = [parameter.data for parameter in model.parameters], [buffer.clone() for buffer in model.buffers()]

@@ -1,10 +1,10 @@
 """Serializes a script's state for other workers and for checkpoints.
 
-The format is an 8-byte length, a JSON text and the bytes of the tensors, so loading it runs no code. Tensors on the host are
-copied once, and others pass through a small buffer.
+The format is an 8-byte length, a JSON text and the bytes of the tensors, so loading it runs no code. Tensors on the
+host are copied once, and others pass through a small buffer.
 
-The bytes come from another machine, and fused optimizers do not check the shapes of their state: a short tensor makes them write
-past its end. So `load_optimizer` checks first.
+The bytes come from another machine, and fused optimizers do not check the shapes of their state: a short tensor makes
+them write past its end. So `load_optimizer` checks first.
 """
 
 from __future__ import annotations
@@ -43,9 +43,20 @@ _SEQUENCES: dict[str, type] = {"list": list, "tuple": tuple}
 _MAPPINGS: dict[str, type] = {"dict": dict, "Counter": collections.Counter}
 _MAX_PARTS = 10**4  # Parts of an object that its fingerprint covers.
 # An object may refer to these. They travel by themselves, or belong to the machine.
-_NOT_STATE = (str, type, Optimizer, torch.nn.Module, torch.nn.Parameter, torch.device, DataLoader, Dataset, logging.Logger)
+_NOT_STATE = (
+    str,
+    type,
+    Optimizer,
+    torch.nn.Module,
+    torch.nn.Parameter,
+    torch.device,
+    DataLoader,
+    Dataset,
+    logging.Logger,
+)
 MACHINE_OPTIONS = ("params", "param_names", "fused", "foreach", "capturable", "differentiable")
-_OF_OPTIMIZERS, _OF_MODULES = {"defaults", "state", "grad_scale", "found_inf"}, set(vars(torch.nn.Module()))  # PyTorch's own attributes.
+# PyTorch's own attributes.
+_OF_OPTIMIZERS, _OF_MODULES = {"defaults", "state", "grad_scale", "found_inf"}, set(vars(torch.nn.Module()))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -82,7 +93,8 @@ class _Stored:
 def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, memoryview]]:
     """Yields each piece of the tensor with a buffer on the host, once as a tensor and once as bytes.
 
-    A plain piece on the host is its own buffer. Copying it to itself costs nothing, but PyTorch counts that as a change.
+    A plain piece on the host is its own buffer. Copying it to itself costs nothing, but PyTorch counts that as a
+    change.
     """
     if tensor.numel() == 0:
         return
@@ -114,11 +126,16 @@ def _dense_bytes(tensor: torch.Tensor) -> int:
 
 
 def _are_numbers(values: Iterable[object]) -> bool:
-    return all(isinstance(value, (int, float, numpy.integer, numpy.floating, torch.Tensor, _Stored)) for value in values)
+    return all(
+        isinstance(value, (int, float, numpy.integer, numpy.floating, torch.Tensor, _Stored)) for value in values
+    )
 
 
 def _fingerprint(value: object) -> int:
-    """Returns a checksum of the numbers inside an object. It leaves out texts, because paths differ between machines."""
+    """Returns a checksum of the numbers inside an object.
+
+    It leaves out texts, because paths differ between machines.
+    """
     parts: list[Any] = [value]
     numbers, seen = [], set()
     for part in itertools.islice(parts, _MAX_PARTS):
@@ -130,7 +147,9 @@ def _fingerprint(value: object) -> int:
                 continue
             seen.add(id(part))
             if isinstance(part, (dict, list, tuple, collections.deque)):
-                parts += itertools.islice(part.values() if isinstance(part, dict) else part, max(0, _MAX_PARTS - len(parts)))
+                parts += itertools.islice(
+                    part.values() if isinstance(part, dict) else part, max(0, _MAX_PARTS - len(parts))
+                )
             else:
                 parts += part.__reduce_ex__(4)[1:3]
     return checksum(numbers)
@@ -152,7 +171,11 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
             tensors.append(value)
             return {"tensor": [str(value.dtype), list(value.shape), value.sparse_dim() if value.is_sparse else None]}
         if isinstance(value, dict):
-            return {"Counter" if isinstance(value, collections.Counter) else "dict": [[encode(k), encode(v)] for k, v in value.items()]}
+            return {
+                "Counter" if isinstance(value, collections.Counter) else "dict": [
+                    [encode(k), encode(v)] for k, v in value.items()
+                ]
+            }
         if isinstance(value, (list, tuple)):
             return {"list" if isinstance(value, list) else "tuple": [encode(child) for child in value]}
         if type(value) is numpy.ndarray and f"torch.{value.dtype}" in _DTYPES:
@@ -173,9 +196,12 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
 
 
 def unpack(file: File, optional: Collection[str] = ()) -> Any:
-    """Returns what `pack` got, but the tensors stay in the file until `load`. Foreign bytes can make it raise any Exception.
+    """Returns what `pack` got, but the tensors stay in the file until `load`.
 
-    `optional` are the last keys of the tree. The file may end before their tensors, and the result then lacks these keys.
+    Foreign bytes can make it raise any Exception.
+
+    `optional` are the last keys of the tree. The file may end before their tensors, and the result then lacks these
+    keys.
     """
     size = file.seek(0, io.SEEK_END)
     file.seek(0)
@@ -185,7 +211,8 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
     file.readinto(text := memoryview(bytearray(length)))
     offset = 8 + length
 
-    def decode(value: Any, source: File) -> Any:  # It refers to itself, so a captured file would wait for the garbage collector.
+    # It refers to itself, so a captured file would wait for the garbage collector.
+    def decode(value: Any, source: File) -> Any:
         nonlocal offset
         if not isinstance(value, dict):
             return printable(value) if isinstance(value, str) else value
@@ -201,7 +228,9 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
         if kind == "opaque":
             return _Opaque(printable(str(content[0])), content[1])
         dtype, shape, sparse_dim = content
-        stored = _Stored(source, offset, torch.empty(shape, dtype=_DTYPES[dtype], device="meta"), sparse_dim, kind == "array")
+        stored = _Stored(
+            source, offset, torch.empty(shape, dtype=_DTYPES[dtype], device="meta"), sparse_dim, kind == "array"
+        )
         offset += _dense_bytes(stored.like)
         return stored
 
@@ -223,7 +252,8 @@ def stored_bytes(tree: Any) -> int:
 def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> Any:
     """Reads the tensors in a part of what `unpack` has returned.
 
-    `replaced` is a tree that the result replaces. Its tensors are overwritten and used again where they fit, which saves their memory.
+    `replaced` is a tree that the result replaces. Its tensors are overwritten and used again where they fit, which
+    saves their memory.
     """
     reused = set() if _reused is None else _reused
     if isinstance(tree, dict):
@@ -236,7 +266,13 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
     if not isinstance(tree, _Stored):
         return tree
     fits = type(replaced) is torch.Tensor and (replaced.shape, replaced.dtype) == (tree.like.shape, tree.like.dtype)
-    if fits and replaced.numel() > 1 and not replaced.is_sparse and replaced.is_contiguous() and replaced.data_ptr() not in reused:
+    if (
+        fits
+        and replaced.numel() > 1
+        and not replaced.is_sparse
+        and replaced.is_contiguous()
+        and replaced.data_ptr() not in reused
+    ):
         reused.add(replaced.data_ptr())
         tensor = replaced
     else:
@@ -249,7 +285,8 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
 
 
 def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> Any:
-    """Replaces what could not travel by this worker's own value, and by default each text too: it may be a formula or a path.
+    """Replaces what could not travel by this worker's own value, and by default each text too: it may be a formula or
+    a path.
 
     `kept_values` says where that matters.
     Raises ValueError if this worker has no such value, or if a number or a tensor has become something else.
@@ -269,22 +306,35 @@ def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> An
         if not fits:
             raise ValueError(f"{path} is {_describe(received)}, and should be {_describe(own)}")
     if isinstance(received, dict):
-        if not takes_texts and own is not None and not isinstance(own, dict):  # A loop over it would get the peer's keys.
+        # A loop over it would get the peer's keys.
+        if not takes_texts and own is not None and not isinstance(own, dict):
             raise ValueError(f"{path} is a dict, and should be a {type(own).__name__}")
         known = own if isinstance(own, dict) else {}
         items = {key: fill_in(child, known.get(key), f"{path}/{key}", takes_texts) for key, child in received.items()}
-        return collections.defaultdict(own.default_factory, items) if isinstance(own, collections.defaultdict) else type(received)(items)
+        return (
+            collections.defaultdict(own.default_factory, items)
+            if isinstance(own, collections.defaultdict)
+            else type(received)(items)
+        )
     if isinstance(received, (list, tuple)):
         owns = own if isinstance(own, (list, tuple)) and len(own) == len(received) else [None] * len(received)
-        return type(received)(fill_in(child, owns[index], f"{path}/{index}", takes_texts) for index, child in enumerate(received))
-    return received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
+        return type(received)(
+            fill_in(child, owns[index], f"{path}/{index}", takes_texts) for index, child in enumerate(received)
+        )
+    return (
+        received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
+    )
 
 
 def checksum(tree: Any) -> int:
     """Returns 64 bits that are not all 0."""
     if isinstance(tree, torch.Tensor):
         pieces = tree.detach().to_dense().reshape(-1).split(1 << 20) if tree.numel() else ()
-        tree = tree.dtype, tree.shape, [zlib.crc32(piece.cpu().contiguous().view(torch.uint8).numpy().data) for piece in pieces]
+        tree = (
+            tree.dtype,
+            tree.shape,
+            [zlib.crc32(piece.cpu().contiguous().view(torch.uint8).numpy().data) for piece in pieces],
+        )
     elif isinstance(tree, numpy.ndarray):
         tree = tree.shape, zlib.crc32(tree.tobytes())
     elif isinstance(tree, (dict, list, tuple, collections.deque)):
@@ -310,7 +360,8 @@ def kept_values(received: Any, own: Any, path: str) -> Iterator[str]:
 def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
     """Loads another worker's `state_dict()`. Raises ValueError, and changes nothing, if it does not fit."""
     own, name = optimizer.state_dict(), type(optimizer).__name__
-    of_steps = fill_in(received["state"], None, f"{name}/state", takes_texts=True)  # This worker may have made no step yet.
+    # This worker may have made no step yet.
+    of_steps = fill_in(received["state"], None, f"{name}/state", takes_texts=True)
     received = fill_in(received | {"state": {}}, own, name) | {"state": of_steps}
     if [group["params"] for group in received["param_groups"]] != [group["params"] for group in own["param_groups"]]:
         raise ValueError("the optimizer has other groups of parameters")
@@ -338,7 +389,8 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         try:
             layout = layout_of(group, parameter, first_value=1)
             _check(number, values, layout, fused)
-        except ValueError:  # An optimizer may keep less for a parameter that began as zeros, as half of a LoRA adapter does.
+        except ValueError:
+            # An optimizer may keep less for a parameter that began as zeros, as half of a LoRA adapter does.
             layout = layout_of(group, parameter, first_value=0)
             if not layout:
                 raise
@@ -351,39 +403,62 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         _load_paged(optimizer, received)
     else:
         optimizer.load_state_dict(received)
-    for group, loaded_group in zip(groups, optimizer.param_groups):  # The script may have kept a group, to set its learning rate.
+    # The script may have kept a group, to set its learning rate.
+    for group, loaded_group in zip(groups, optimizer.param_groups):
         group.update(loaded_group)
     optimizer.param_groups = groups
     for parameter, key, value, dtype in kept_types:  # load_state_dict() rounds all state to the parameter's type.
         if (loaded := optimizer.state[parameter][key]).dtype != dtype:
             optimizer.state[parameter][key] = value.to(loaded.device, dtype)
     for parameter, values in optimizer.state.items():
-        values.update({key: laid_out_as(parameter, value) for key, value in values.items() if not getattr(value, "is_paged", False)})
+        values.update(
+            {
+                key: laid_out_as(parameter, value)
+                for key, value in values.items()
+                if not getattr(value, "is_paged", False)
+            }
+        )
 
 
 def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
-    """Fills the tensors that an optimizer of bitsandbytes allocates. Its `load_state_dict` would move them out of paged memory."""
+    """Fills the tensors that an optimizer of bitsandbytes allocates.
+
+    Its `load_state_dict` would move them out of paged memory.
+    """
     optimizer.check_overrides()
     groups = enumerate(optimizer.param_groups)
-    places = [(group, parameter, row, column) for row, group in groups for column, parameter in enumerate(group["params"])]
+    places = [
+        (group, parameter, row, column) for row, group in groups for column, parameter in enumerate(group["params"])
+    ]
     checked = {}
     for number, (group, parameter, row, column) in enumerate(places):
         values = {}
-        for key, value in received["state"].get(number, {}).items():  # Newer versions wrap the tensors in a further dict.
+        # Newer versions wrap the tensors in a further dict.
+        for key, value in received["state"].get(number, {}).items():
             values.update(value if isinstance(value, dict) else {key: value})
         if values:
-            if not optimizer.state[parameter]:  # The library never frees paged memory, so existing tensors serve again.
+            # The library never frees paged memory, so existing tensors serve again.
+            if not optimizer.state[parameter]:
                 optimizer.init_state(group, parameter, row, column)
             _check(number, values, optimizer.state[parameter], None)
             checked[parameter] = optimizer.state[parameter], values
     optimizer.load_state_dict(received | {"state": {}})
     for parameter, (own, values) in checked.items():
-        optimizer.state[parameter] = {key: old.copy_(values[key]) if torch.is_tensor(old) else values[key] for key, old in own.items()}
+        optimizer.state[parameter] = {
+            key: old.copy_(values[key]) if torch.is_tensor(old) else values[key] for key, old in own.items()
+        }
 
 
 def own_attributes(owner: object) -> dict[str, Any]:
-    """Returns the numbers that an optimizer or an average keeps outside its `state_dict()`. Many hand-written ones count steps there."""
-    return {name: value for name, value in getattr(owner, "__dict__", {}).items() if _is_attribute_state(owner, name, value)}
+    """Returns the numbers that an optimizer or an average keeps outside its `state_dict()`.
+
+    Many hand-written ones count steps there.
+    """
+    return {
+        name: value
+        for name, value in getattr(owner, "__dict__", {}).items()
+        if _is_attribute_state(owner, name, value)
+    }
 
 
 def load_attributes(owner: object, received: dict[str, Any]) -> None:
@@ -398,7 +473,8 @@ def _is_attribute_state(owner: object, name: str, value: Any) -> bool:
     """Leaves out PyTorch's own attributes, and larger tensors, which may be views of the parameters."""
     if name in (_OF_OPTIMIZERS if isinstance(owner, Optimizer) else _OF_MODULES):
         return False
-    if type(value) is bool:  # An average notes its first update in a flag. The flags of optimizers describe their machines.
+    # An average notes its first update in a flag. The flags of optimizers describe their machines.
+    if type(value) is bool:
         return not isinstance(owner, Optimizer) and name not in MACHINE_OPTIONS
     if type(value) is dict and all(isinstance(key, str) for key in value):
         value = list(value.values())
@@ -410,8 +486,16 @@ def _is_attribute_state(owner: object, name: str, value: Any) -> bool:
 
 
 def laid_out_as(parameter: torch.Tensor, value: Any) -> Any:
-    """Returns a part of the parameter's state with the parameter's strides. Fused optimizers need that for channels_last."""
-    if not isinstance(value, torch.Tensor) or value.is_sparse or value.shape != parameter.shape or value.stride() == parameter.stride():
+    """Returns a part of the parameter's state with the parameter's strides.
+
+    Fused optimizers need that for channels_last.
+    """
+    if (
+        not isinstance(value, torch.Tensor)
+        or value.is_sparse
+        or value.shape != parameter.shape
+        or value.stride() == parameter.stride()
+    ):
         return value
     return torch.empty_like(parameter, dtype=value.dtype, device=value.device).copy_(value)
 
@@ -428,10 +512,15 @@ def _check(number: int, values: dict[str, Any], expected: dict[str, Any], fused:
             raise ValueError(f"parameter {number} is at step {float(value)}")
 
 
-def _state_after_a_step(optimizer: Optimizer, group: dict[str, Any], parameter: torch.Tensor, first_value: float) -> dict[str, Any]:
-    """Returns the state that the optimizer keeps for such a parameter, without its data. The result is empty if that is unknown.
+def _state_after_a_step(
+    optimizer: Optimizer, group: dict[str, Any], parameter: torch.Tensor, first_value: float
+) -> dict[str, Any]:
+    """Returns the state that the optimizer keeps for such a parameter, without its data.
 
-    An optimizer creates its state in its first step. So a copy of it, without hooks, makes one step on a dummy full of `first_value`.
+    The result is empty if that is unknown.
+
+    An optimizer creates its state in its first step. So a copy of it, without hooks, makes one step on a dummy full of
+    `first_value`.
     """
     try:
         dummy = torch.full_like(parameter, first_value, requires_grad=True)
@@ -442,11 +531,17 @@ def _state_after_a_step(optimizer: Optimizer, group: dict[str, Any], parameter: 
         trial.step()
     except Exception:  # The optimizer needs a closure, sparse gradients or attributes of its own.
         return {}
-    return {key: value.to("meta") if torch.is_tensor(value) else value for key, value in trial.state[dummy].items() if value is not None}
+    return {
+        key: value.to("meta") if torch.is_tensor(value) else value
+        for key, value in trial.state[dummy].items()
+        if value is not None
+    }
 
 
 def _describe(value: object) -> str:
     """Names the type and shape. Floating-point types count as one, because loading converts them."""
     if isinstance(value, torch.Tensor):
-        return f"a {'floating-point' if value.is_floating_point() else value.dtype} tensor of shape {list(value.shape)}"
+        return (
+            f"a {'floating-point' if value.is_floating_point() else value.dtype} tensor of shape {list(value.shape)}"
+        )
     return "a number" if isinstance(value, (int, float)) else f"a {type(value).__name__}"

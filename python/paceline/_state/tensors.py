@@ -20,26 +20,35 @@ from paceline._state.bulk import Snapshot, ViewCopier
 from paceline.errors import InvalidArgument
 
 SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
-_BUCKET, _LEAST_BUCKET = 1 << 20, 1 << 17  # Minimum number of floats in a bucket, except the last: of a large and of a small model.
+# Minimum number of floats in a bucket, except the last: of a large and of a small model.
+_BUCKET, _LEAST_BUCKET = 1 << 20, 1 << 17
 _CHUNK = 1 << 20  # Maximum number of floats in one transfer.
 _HASHED = 1 << 24  # Numbers that the hash adds at a time.
-_QUANTIZED = {"qweight", "qzeros", "scales", "g_idx", "weight", "weight_scale", "bias"}  # Buffers in the formats of GPTQ, AWQ and int8.
+# Buffers in the formats of GPTQ, AWQ and int8.
+_QUANTIZED = {"qweight", "qzeros", "scales", "g_idx", "weight", "weight_scale", "bias"}
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
 _gradient_type = operator.attrgetter("grad_dtype" if hasattr(torch.Tensor, "grad_dtype") else "dtype")
 
 
 def has_values(tensor: torch.Tensor) -> bool:
-    """A lazy tensor has no values yet. An offloaded one gets a fresh copy for each forward pass, so it never changes."""
+    """A lazy tensor has no values yet.
+
+    An offloaded one gets a fresh copy for each forward pass, so it never changes.
+    """
     return not is_lazy(tensor) and not tensor.is_meta
 
 
 def _is_frozen(layer: torch.nn.Module, name: str) -> bool:
-    """Says whether a buffer belongs to quantized weights. Other buffers of such a layer may still collect statistics."""
+    """Says whether a buffer belongs to quantized weights.
+
+    Other buffers of such a layer may still collect statistics.
+    """
     buffers = dict(layer.named_buffers(recurse=False))
     weight = buffers.get("qweight", buffers.get("weight"))
     if name not in _QUANTIZED or weight is None or weight.ndim < 2 or weight.is_floating_point():
         return False
-    return not any(own.requires_grad and own.ndim > 1 for own in layer.parameters(recurse=False))  # It may quantize these anew.
+    # It may quantize these anew.
+    return not any(own.requires_grad and own.ndim > 1 for own in layer.parameters(recurse=False))
 
 
 def _weights_of(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
@@ -58,7 +67,10 @@ def bit_sums(tensor: torch.Tensor) -> list[int]:
     """Returns a checksum. Sums are as fast as memory."""
     words = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
     bits = tensor.detach().contiguous().view(-1).view(words.get(tensor.element_size(), torch.int64))
-    return [sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED)) for part in (bits, bits[::7], bits[::11])]
+    return [
+        sum(int(piece.sum(dtype=torch.int64)) for piece in part.split(_HASHED))
+        for part in (bits, bits[::7], bits[::11])
+    ]
 
 
 def tensors_in(value: object) -> Iterator[torch.Tensor]:
@@ -77,7 +89,10 @@ def sample_of(tensor: torch.Tensor, count: int = _SAMPLED_VALUES) -> torch.Tenso
 
 
 class Chunk:
-    """Tensors or slices that have one device and type, and follow each other in the vector. One transfer copies them all."""
+    """Tensors or slices that have one device and type, and follow each other in the vector.
+
+    One transfer copies them all.
+    """
 
     def __init__(self, start: int, like: torch.Tensor) -> None:
         self.start = self.stop = start
@@ -92,7 +107,10 @@ class Chunk:
         return torch.cat([piece.reshape(-1) for piece in self.pieces])
 
     def split(self, values: torch.Tensor) -> list[torch.Tensor]:
-        return [part.view(piece.shape) for part, piece in zip(values.split([piece.numel() for piece in self.pieces]), self.pieces)]
+        return [
+            part.view(piece.shape)
+            for part, piece in zip(values.split([piece.numel() for piece in self.pieces]), self.pieces)
+        ]
 
     def unpack(self, values: torch.Tensor) -> None:
         _compat.copy_all(self.pieces, self.split(values.to(self.dtype)))
@@ -109,7 +127,11 @@ def chunks_of(tensors: Sequence[torch.Tensor | None], offsets: Sequence[int]) ->
     chunks: list[Chunk] = []
     for tensor, offset in zip(tensors, offsets):
         for piece in () if tensor is None else _slices(tensor.detach()):
-            follows = chunks and (chunks[-1].stop, chunks[-1].device, chunks[-1].dtype) == (offset, piece.device, piece.dtype)
+            follows = chunks and (chunks[-1].stop, chunks[-1].device, chunks[-1].dtype) == (
+                offset,
+                piece.device,
+                piece.dtype,
+            )
             if not follows or offset + piece.numel() - chunks[-1].start > _CHUNK:
                 chunks.append(Chunk(offset, piece))
             chunks[-1].pieces.append(piece)
@@ -128,16 +150,24 @@ def _slices(tensor: torch.Tensor) -> Iterator[torch.Tensor]:
 
 
 class _CopyPlan:
-    """The views and transfers that copy one bucket to a vector and back. It serves all steps whose tensors have the same `signature`.
+    """The views and transfers that copy one bucket to a vector and back.
 
-    Between an accelerator and the host, each chunk passes through a staging buffer on the accelerator. The chunks share that buffer,
-    which is safe because one stream runs all their copies in order.
+    It serves all steps whose tensors have the same `signature`.
+
+    Between an accelerator and the host, each chunk passes through a staging buffer on the accelerator. The chunks
+    share that buffer, which is safe because one stream runs all their copies in order.
     """
 
-    def __init__(self, flat: FlatView, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], signature: object) -> None:
+    def __init__(
+        self, flat: FlatView, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], signature: object
+    ) -> None:
         self.signature = signature
         present = {position: tensor for position, tensor in enumerate(tensors) if tensor is not None}
-        direct = {position: bucket[position] for position, tensor in present.items() if tensor.is_cpu or not flat.vector.is_cpu}
+        direct = {
+            position: bucket[position]
+            for position, tensor in present.items()
+            if tensor.is_cpu or not flat.vector.is_cpu
+        }
         self._direct = ViewCopier({position: flat.views[index] for position, index in direct.items()}, tensors)
         self._direct_spans = flat.spans(direct.values())
         self._absent_spans = flat.spans(index for position, index in enumerate(bucket) if position not in present)
@@ -204,7 +234,9 @@ class FlatView:
     def __init__(self, shapes: Sequence[torch.Size], vector: torch.Tensor) -> None:
         self.vector = vector
         self.offsets = [0, *itertools.accumulate(shape.numel() for shape in shapes)]
-        self.views = [vector[begin:end].view(shape) for begin, end, shape in zip(self.offsets, self.offsets[1:], shapes)]
+        self.views = [
+            vector[begin:end].view(shape) for begin, end, shape in zip(self.offsets, self.offsets[1:], shapes)
+        ]
         self._plans: dict[tuple[int, int], _CopyPlan] = {}  # By the first and the last index of their buckets.
         self._staging: dict[tuple[torch.device, torch.dtype], torch.Tensor] = {}
 
@@ -221,7 +253,10 @@ class FlatView:
             self._plan(bucket, tensors).load(tensors, scale)
 
     def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None:
-        """Copies the vector into the tensors of a bucket, and skips each None. Multiplying by `scale` may change the vector."""
+        """Copies the vector into the tensors of a bucket, and skips each None.
+
+        Multiplying by `scale` may change the vector.
+        """
         if bucket:
             self._plan(bucket, tensors).store(tensors, scale)
 
@@ -239,7 +274,10 @@ class FlatView:
         return self._staging[key][: chunk.stop - chunk.start]
 
     def _plan(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None]) -> _CopyPlan:
-        signature = bucket, [None if tensor is None else tensor.is_cpu or (tensor.dtype, tensor.device) for tensor in tensors]
+        signature = (
+            bucket,
+            [None if tensor is None else tensor.is_cpu or (tensor.dtype, tensor.device) for tensor in tensors],
+        )
         key = bucket[0], bucket[-1]
         if key not in self._plans or self._plans[key].signature != signature:
             if len(self._plans) > 2 * len(self.views):
@@ -252,8 +290,8 @@ class FlatModel:
     """The tensors that travel: first the floating-point buffers, then the parameters that train.
 
     A backward pass completes the vector from its end. The optimizers may train parameters
-    that no model has, such as the temperature of a loss. These travel too, and so do the frozen parameters in `trained`.
-    The weights of `frozen_models` never travel. They only count among the `frozen_tensors`.
+    that no model has, such as the temperature of a loss. These travel too, and so do the frozen parameters in
+    `trained`. The weights of `frozen_models` never travel. They only count among the `frozen_tensors`.
 
     Raises
     ------
@@ -284,14 +322,18 @@ class FlatModel:
             for name, buffer in model.named_buffers():
                 if name in saved and has_values(buffer) and buffer.numel() > 0:
                     path, _, attribute = name.rpartition(".")
-                    buffers.setdefault(buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute))
+                    buffers.setdefault(
+                        buffer, (prefix + _compat.plain_name(name), model.get_submodule(path), attribute)
+                    )
         listed = [weight for optimizer in optimizers for group in optimizer.param_groups for weight in group["params"]]
         self.optimized = [weight for weight in listed if weight.requires_grad and has_values(weight)]
         self._listed = len(listed)
         for number, weight in enumerate(listed):
             self._aliases.setdefault(weight, [f"optimizer.{number}"])
         # A module may replace a buffer, so this keeps its owner.
-        self._frozen_owners = {name: (module, attribute) for name, module, attribute in buffers.values() if _is_frozen(module, attribute)}
+        self._frozen_owners = {
+            name: (module, attribute) for name, module, attribute in buffers.values() if _is_frozen(module, attribute)
+        }
         buffers = {buffer: place for buffer, place in buffers.items() if place[0] not in self._frozen_owners}
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
         known = [weight for weight in self._aliases if has_values(weight) and weight.numel() > 0]
@@ -337,7 +379,10 @@ class FlatModel:
         return {layer.weight for layer in self.layers(torch.nn.Embedding, torch.nn.EmbeddingBag) if layer.sparse}
 
     def all_buffers(self) -> dict[str, torch.Tensor]:
-        """Returns all buffers but the frozen ones. Autograd does not notice writes to them, so a pending backward pass still works."""
+        """Returns all buffers but the frozen ones.
+
+        Autograd does not notice writes to them, so a pending backward pass still works.
+        """
         return {name: buffer.data for name, buffer in zip(self._owners, _compat.buffers_at(self._owners.values()))}
 
     def buffers(self) -> list[torch.Tensor]:
@@ -365,12 +410,18 @@ class FlatModel:
         return self._views[id(vector)]
 
     def gradient_types(self, is_scaled: bool) -> list[torch.dtype]:
-        """Returns the type in which each parameter's gradient travels. Without its loss scale, float16 would lose small values."""
+        """Returns the type in which each parameter's gradient travels.
+
+        Without its loss scale, float16 would lose small values.
+        """
         narrow = (torch.bfloat16,) if is_scaled else (torch.bfloat16, torch.float16)
         return [dtype if dtype in narrow else torch.float32 for dtype in map(_gradient_type, self.parameters)]
 
     def devices(self) -> list[torch.device]:
-        """Returns the devices of all parameters. A model may lie on several, and its first layer may stay on the CPU."""
+        """Returns the devices of all parameters.
+
+        A model may lie on several, and its first layer may stay on the CPU.
+        """
         return list(dict.fromkeys(parameter.device for parameter in self.one_per_device))
 
     def accelerators(self) -> list[torch.device]:
@@ -379,13 +430,22 @@ class FlatModel:
     def inexact_tensors(self) -> dict[str, torch.Tensor]:
         """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
         tensors = self.all_buffers() | dict(zip(self.names, self.tensors()))
-        return {name: tensor for name, tensor in tensors.items() if not tensor.is_floating_point() or tensor.dtype == torch.float64}
+        return {
+            name: tensor
+            for name, tensor in tensors.items()
+            if not tensor.is_floating_point() or tensor.dtype == torch.float64
+        }
 
     def describe(self) -> list[dict[str, Any]]:
         """Returns the tensors as the worker's library wants them."""
         aliases = {self._aliases[parameter][0]: self._aliases[parameter][1:] for parameter in self.parameters}
         return [
-            {"name": name, "shape": list(shape), "is_buffer": index < self.buffer_count, "aliases": aliases.get(name, [])}
+            {
+                "name": name,
+                "shape": list(shape),
+                "is_buffer": index < self.buffer_count,
+                "aliases": aliases.get(name, []),
+            }
             for index, (name, shape) in enumerate(zip(self.names, self.shapes))
         ]
 
@@ -400,7 +460,10 @@ class FlatModel:
         self.copier.run(lambda: flat.store(range(len(tensors)), tensors), tensors)
 
     def set_aside(self) -> Callable[[], None]:
-        """Takes the gradients away. Returns a function that brings them back, and the present values of the buffers."""
+        """Takes the gradients away.
+
+        Returns a function that brings them back, and the present values of the buffers.
+        """
         gradients, buffers = self.gradients(), self.save_buffers()
         for parameter in self.parameters:
             parameter.grad = None
@@ -415,7 +478,8 @@ class FlatModel:
     def keep_pace_with_device(self) -> None:
         """Waits until the device has finished the step before.
 
-        A GPU computes asynchronously. Without this wait, the run would measure only how fast the script queues its work.
+        A GPU computes asynchronously. Without this wait, the run would measure only how fast the script queues its
+        work.
         """
         self.copier.wait()  # An exception may have ended a backward pass.
         earlier, self._step_end = self._step_end, [transfers.Mark(device) for device in self.accelerators()]
@@ -434,11 +498,18 @@ class FlatModel:
 
     def has_grown(self) -> bool:
         """Updates `added`, and says whether it has a parameter."""
-        self.added.update(parameter for parameter in (*self._frozen, *self._lazy) if parameter.requires_grad and not is_lazy(parameter))
+        self.added.update(
+            parameter
+            for parameter in (*self._frozen, *self._lazy)
+            if parameter.requires_grad and not is_lazy(parameter)
+        )
         groups = [group["params"] for optimizer in self._optimizers for group in optimizer.param_groups]
         if sum(map(len, groups)) != self._listed:
             self.added.update(
-                parameter for group in groups for parameter in group if parameter.requires_grad and parameter not in self._aliases
+                parameter
+                for group in groups
+                for parameter in group
+                if parameter.requires_grad and parameter not in self._aliases
             )
         return bool(self.added)
 
@@ -448,18 +519,26 @@ class FlatModel:
         return [sample_of(parameter) for parameter in self.parameters[::-stride][:tensors]]
 
     def still_has(self, sample: Sequence[torch.Tensor]) -> bool:
-        """Compares with the result of `sample(2)`. The script may have moved its model since, as Lightning does after a training."""
+        """Compares with the result of `sample(2)`.
+
+        The script may have moved its model since, as Lightning does after a training.
+        """
         return all(torch.equal(old.cpu(), new.cpu()) for old, new in zip(sample, self.sample(2)))
 
     @torch.no_grad()
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
         for layer in self.layers():
-            if hasattr(layer, "reset_running_stats") and not all(buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()):
+            if hasattr(layer, "reset_running_stats") and not all(
+                buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()
+            ):
                 layer.reset_running_stats()
 
     def frozen_tensors(self) -> Iterator[tuple[list[str], torch.Tensor]]:
-        """Yields each frozen parameter and buffer with its names. Offloading unties weights, so a comparison must go by name."""
+        """Yields each frozen parameter and buffer with its names.
+
+        Offloading unties weights, so a comparison must go by name.
+        """
         yield from (([name], buffer) for name, buffer in self._frozen_buffers().items())
         yield from ((self._aliases[parameter], parameter) for parameter in self._frozen)
         yield from self._offloaded()

@@ -1,7 +1,8 @@
 """Where a worker is in its epochs and its data, and what it trains next.
 
-`Cursor.next_window` asks the engine's client in `_engines/` for an `Assignment`, which names positions in a step. It turns these positions
-into the indices of samples, and returns them as a `Window`. Read on in `step.py`, which runs that window.
+`Cursor.next_window` asks the engine's client in `_engines/` for an `Assignment`, which names positions in a step. It
+turns these positions into the indices of samples, and returns them as a `Window`. Read on in `step.py`, which runs
+that window.
 """
 
 from __future__ import annotations
@@ -49,7 +50,8 @@ class Pending(enum.Enum):
     """A reason for a window that needs no new assignment."""
 
     AUDIT = enum.auto()  # The next window is a dry run, or the step that has waited for the dry runs.
-    SYNC = enum.auto()  # This worker has missed the step before a sync point. It gets a dummy, so that its framework validates or saves.
+    # This worker has missed the step before a sync point. It gets a dummy, so that its framework validates or saves.
+    SYNC = enum.auto()
 
 
 @dataclasses.dataclass
@@ -57,7 +59,8 @@ class AuditState:
     """The batches of an audit, and the windows that it still needs."""
 
     number: int = 0
-    candidates: Sequence[Any] = ()  # Batches from which each worker chooses the same ones, when it gets its first task.
+    # Batches from which each worker chooses the same ones, when it gets its first task.
+    candidates: Sequence[Any] = ()
     multiple: int = 1  # `PartRule.multiple` when the audit began.
     batches: Sequence[Any] = ()
     dry_runs: list[Window] = dataclasses.field(default_factory=list)
@@ -66,7 +69,10 @@ class AuditState:
 
 
 class Cursor:
-    """Moves through the epochs and their data, and makes a `Window` of each assignment. It needs `attach` before the first window."""
+    """Moves through the epochs and their data, and makes a `Window` of each assignment.
+
+    It needs `attach` before the first window.
+    """
 
     _setup: Setup
     _backend: Backend
@@ -81,7 +87,8 @@ class Cursor:
         self.has_had_window = False  # Whether the script has got a window in this epoch.
         self.awaited: Assignment | Pending | None = None  # Result of `await_window`, until its window begins.
         self.rule = PartRule()
-        self.follows_windows = False  # Whether the script asks where its windows end, and does not count their batches.
+        # Whether the script asks where its windows end, and does not count their batches.
+        self.follows_windows = False
         self.audited = AuditState()
         self._dry_runs_in_epoch = 0
         self._dummies_past_schedule = 0
@@ -96,7 +103,9 @@ class Cursor:
     @property
     def is_behind(self) -> bool:
         """Whether the script's loop is in an epoch that the run has left. Its model is then not that of this epoch."""
-        return self.epoch < self.progress.epoch if self.run_epoch == TRAINING_OVER else 0 <= self.epoch < self.run_epoch
+        return (
+            self.epoch < self.progress.epoch if self.run_epoch == TRAINING_OVER else 0 <= self.epoch < self.run_epoch
+        )
 
     @property
     def is_done(self) -> bool:
@@ -135,13 +144,17 @@ class Cursor:
             self._vote.begin_epoch(seeds, self._setup.settings.is_main_now and not self.is_behind)
             if seeds and self._setup.order.shuffles and not self._backend.replicates:
                 self._backend.report(
-                    Effect.DIFFERENCE, "random_draws", "another loader has drawn seeds, so the shuffle differs from that alone"
+                    Effect.DIFFERENCE,
+                    "random_draws",
+                    "another loader has drawn seeds, so the shuffle differs from that alone",
                 )
         while assignment := self._next_assignment(may_read=True):
             if assignment is Pending.AUDIT:
                 return self._next_of_audit()
             if assignment is Pending.SYNC:
-                return dataclasses.replace(self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1)
+                return dataclasses.replace(
+                    self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1
+                )
             if not self._is_past_stream(assignment) and (window := self._window(assignment)):
                 return self._with_audit(window, assignment)
         return None
@@ -165,7 +178,9 @@ class Cursor:
             if self.is_at_sync_step:
                 return Pending.SYNC
             sync_step = self._setup.sync_step()
-            answer = self._backend.next(self.progress.epoch, self._epoch_end(), sync_step - self.progress.run_start if sync_step else 0)
+            answer = self._backend.next(
+                self.progress.epoch, self._epoch_end(), sync_step - self.progress.run_start if sync_step else 0
+            )
             if isinstance(answer, Assignment):
                 self.audited.dry_runs.clear()
                 self._apply_rule(answer.rule)
@@ -174,7 +189,12 @@ class Cursor:
                 self._take_idle_order(answer)
                 return self._next_assignment(may_read)
             self._apply_pause(answer)
-            if answer.reason is Reason.COMPLETE and sync_step and sync_step <= self.progress.step and self._backend.replicates:
+            if (
+                answer.reason is Reason.COMPLETE
+                and sync_step
+                and sync_step <= self.progress.step
+                and self._backend.replicates
+            ):
                 continue
             if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
                 self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
@@ -203,7 +223,8 @@ class Cursor:
     def _apply_rule(self, rule: PartRule) -> None:
         """Rounds the smallest part up to the rule's multiple.
 
-        The run applies its rule only to full windows. This makes it hold for a short window too, such as the last one of an epoch.
+        The run applies its rule only to full windows. This makes it hold for a short window too, such as the last one
+        of an epoch.
         """
         if rule != self.rule:
             self.rule, division = rule, self._setup.division
@@ -229,23 +250,37 @@ class Cursor:
     def _is_past_stream(self, assignment: Assignment) -> bool:
         """Says whether the assigned step lies after the end of a stream.
 
-        The run does not know a stream's length. The cursor drops such a step, and its next request names the true end of the epoch.
+        The run does not know a stream's length. The cursor drops such a step, and its next request names the true end
+        of the epoch.
         """
         index = self.progress.run_start + assignment.step - self.progress.epoch_start
-        return self._setup.stream is not None and index > 0 and not assignment.is_extra and not self._setup.stream.window(index)
+        return (
+            self._setup.stream is not None
+            and index > 0
+            and not assignment.is_extra
+            and not self._setup.stream.window(index)
+        )
 
     def _window(self, assignment: Assignment) -> Window | None:
         """Returns None if the step aborts before the script has seen it."""
         progress, order = self.progress, self._setup.order
         if progress.lacks_checkpoint:
-            raise NotFound("no worker of the run has loaded the script's checkpoint", "start the run on the machine that has it")
+            raise NotFound(
+                "no worker of the run has loaded the script's checkpoint", "start the run on the machine that has it"
+            )
         step = progress.run_start + assignment.step
         self._replica.skip_to(step)
         if self.epoch > progress.epoch and self._setup.has_own_loop and self._backend.replicates:
-            text = "a worker's loop was in a later epoch than the steps that it trained, which matters if the script uses the epoch"
+            text = (
+                "a worker's loop was in a later epoch than the steps that it trained, "
+                "which matters if the script uses the epoch"
+            )
             self._backend.report(Effect.UNCHECKED, "other_epoch", text)
-        # A repeat needs a shared loader to read the same samples again, and an optimizer whose update the session can suppress.
-        is_repeatable = bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
+        # A repeat needs a shared loader to read the same samples again, and an optimizer whose update the session can
+        # suppress.
+        is_repeatable = (
+            bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
+        )
         if assignment.exchange and not is_repeatable:
             assert self._backend.replicates
             self._backend.pin_step()
@@ -262,8 +297,10 @@ class Cursor:
         kind = Kind.EXTRA if assignment.is_extra else Kind.STEP
         window = Window(kind, step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
         if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
-            self._setup.stream.window(window.index + 1)  # The adapters must know whether this step is the epoch's last.
-        if isinstance(order, Order) and window.index + 1 in (2, self._setup.epoch_steps):  # A script may look at its first batch early.
+            # The adapters must know whether this step is the epoch's last.
+            self._setup.stream.window(window.index + 1)
+        # A script may look at its first batch early.
+        if isinstance(order, Order) and window.index + 1 in (2, self._setup.epoch_steps):
             for name, text in order.differences(progress.epoch, self._setup.division.accumulation):
                 self._backend.report(Effect.DIFFERENCE, name, text)
         self.has_had_window = True
@@ -282,7 +319,9 @@ class Cursor:
             return self._partition_iterations(assignment.parts[0])
         division = self._division()
         if self._setup.order:
-            iterations = division.iterations(assignment, self._batches_of, self._setup.dummy_batch(self.progress.epoch))
+            iterations = division.iterations(
+                assignment, self._batches_of, self._setup.dummy_batch(self.progress.epoch)
+            )
             if assignment.push and division.keeps_iterations and division.accumulation > 1:
                 iterations = division.as_one_gradient(iterations, len(self._batches_of(assignment.parts[0].step)))
             return self._cut(iterations)
@@ -295,7 +334,10 @@ class Cursor:
         return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
 
     def _division(self) -> Division:
-        """Returns the division of real steps. An audit's readings take no batch statistics, so `min_part` does not limit them."""
+        """Returns the division of real steps.
+
+        An audit's readings take no batch statistics, so `min_part` does not limit them.
+        """
         division = self._setup.division
         least = max(division.least, self._rounded_up(self.rule.min_part))
         return dataclasses.replace(division, least=least, pads_window=self.pads_windows)
@@ -319,8 +361,8 @@ class Cursor:
     def whole_repeat(self, window: Window) -> Window:
         """Returns a window that repeats a step in which only some workers have skipped their parts.
 
-        A script may skip by what it sees, as in `if loss > 10: continue`. In the repeat each script sees all samples, so all decide alike.
-        Only the worker of the first part has weight, so each sample counts once.
+        A script may skip by what it sees, as in `if loss > 10: continue`. In the repeat each script sees all samples,
+        so all decide alike. Only the worker of the first part has weight, so each sample counts once.
         """
         assignment, division = window.assignment, self._setup.division
         assert assignment
@@ -329,7 +371,9 @@ class Cursor:
         if 0 < self._setup.cutter.limit < division.batch_size:
             parts = assignment.parts if decides else []
             if decides:
-                report_disagreement(self._backend, "a worker has skipped its part, and the whole batch does not fit into memory")
+                report_disagreement(
+                    self._backend, "a worker has skipped its part, and the whole batch does not fit into memory"
+                )
         iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
         iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
         return dataclasses.replace(window, kind=Kind.WHOLE_REPEAT, iterations=iterations, task=None)
@@ -346,15 +390,26 @@ class Cursor:
             batch = batch[: cutter.limit]
         iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
         self.has_had_window = True
-        return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, [Iteration(batch, 0.0, updates=False) for _ in range(iterations)])
+        return Window(
+            Kind.DUMMY,
+            self.progress.step,
+            self.epoch,
+            0,
+            [Iteration(batch, 0.0, updates=False) for _ in range(iterations)],
+        )
 
     def _count_dummy_past_schedule(self) -> None:
-        """Each further loop gets one dummy, so a limit in epochs or in the loop's own count ends it. Other limits would never do so."""
+        """Each further loop gets one dummy, so a limit in epochs or in the loop's own count ends it.
+
+        Other limits would never do so.
+        """
         self._dummies_past_schedule += 1
         if self._dummies_past_schedule > self.progress.step + _MAX_IDLE_EPOCHS:
             raise InvalidArgument(
-                f"the learning-rate schedule has ended at step {self.progress.updates}, and the script's loop waits for more steps",
-                "make the schedule as long as the training, or give paceline.prepare() depends_on_iteration_count=False",
+                f"the learning-rate schedule has ended at step {self.progress.updates}, "
+                "and the script's loop waits for more steps",
+                "make the schedule as long as the training, "
+                "or give paceline.prepare() depends_on_iteration_count=False",
             )
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
@@ -364,7 +419,9 @@ class Cursor:
         later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
         steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._epoch_end(), later)
         if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
-            steps = (dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps)
+            steps = (
+                dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps
+            )
         return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
 
     def _is_divided_by_cost(self, window: Window) -> bool:
@@ -376,35 +433,50 @@ class Cursor:
     def begin_epoch(self, epoch: int) -> None:
         if not self._is_attached:
             self.progress.epoch = epoch
-        elif epoch > self.epoch > self.progress.epoch and self._backend.replicates and not self._setup.settings.is_main_now:
-            self._advance_epoch(self.progress.epoch + 1, skipped=0)  # A script that is ahead must not make the run skip epochs.
+        elif (
+            epoch > self.epoch > self.progress.epoch
+            and self._backend.replicates
+            and not self._setup.settings.is_main_now
+        ):
+            # A script that is ahead must not make the run skip epochs.
+            self._advance_epoch(self.progress.epoch + 1, skipped=0)
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self._dry_runs_in_epoch = 0
 
     def pass_counted_epochs(self, own_steps: int, epoch_steps: int) -> None:
-        """The script has chosen its first epoch by its own count, but its checkpoint has more steps. Call it before `attach`.
+        """The script has chosen its first epoch by its own count, but its checkpoint has more steps.
 
-        For example, an epoch has 5 steps, the count is 90 and the checkpoint has 146 steps. The loop begins with epoch 18, and passes
-        11 epochs without training, as a late worker does. So it ends after as many steps as alone.
+        Call it before `attach`.
+
+        For example, an epoch has 5 steps, the count is 90 and the checkpoint has 146 steps. The loop begins with epoch
+        18, and passes 11 epochs without training, as a late worker does. So it ends after as many steps as alone.
         """
         progress = self.progress
         epochs, index = divmod(progress.step, epoch_steps)
         progress.epoch += epochs - own_steps // epoch_steps
         progress.epoch_start = progress.step - index
-        # As after a restore, the weights at an epoch's start are those with which the epoch before has ended. The script may save them.
+        # As after a restore, the weights at an epoch's start are those with which the epoch before has ended. The
+        # script may save them.
         self.run_epoch = progress.epoch if index else progress.epoch - 1
 
     def forget_run_epoch(self) -> None:
-        """The run has named its epoch to a script in an earlier phase. The next request brings the answer for the new phase."""
+        """The run has named its epoch to a script in an earlier phase.
+
+        The next request brings the answer for the new phase.
+        """
         if self.run_epoch != TRAINING_OVER:
             self.run_epoch = min(self.run_epoch, self.epoch)
 
     def _advance_epoch(self, epoch: int, skipped: int) -> None:
         progress = self.progress
         # On the parameter server each epoch has its full length, wherever this script has left its loop.
-        start = progress.step if self._backend.replicates else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
+        start = (
+            progress.step
+            if self._backend.replicates
+            else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
+        )
         if isinstance(self._setup.order, Stream):
             start = progress.epoch_start + self._leave_stream(self._setup.order)
         elif self._setup.order and progress.step > progress.epoch_start:
@@ -414,7 +486,10 @@ class Cursor:
             schedule.skip_epochs(skipped)
 
     def _leave_stream(self, stream: Stream) -> int:
-        """Returns how many steps the epoch has had. On the parameter server, only the end of the stream ends an epoch."""
+        """Returns how many steps the epoch has had.
+
+        On the parameter server, only the end of the stream ends an epoch.
+        """
         steps = self.progress.step - self.progress.epoch_start
         if steps:
             stream.look_for_end(steps)
@@ -444,7 +519,8 @@ class Cursor:
 
     def end_loop(self) -> None:
         has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
-        if self._setup.order and has_seen_epoch and self._backend.replicates:  # Under a policy, nobody votes on the shuffle.
+        # Under a policy, nobody votes on the shuffle.
+        if self._setup.order and has_seen_epoch and self._backend.replicates:
             self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
         if self._setup.reader:
             self._setup.reader.end_epoch()
@@ -460,12 +536,17 @@ class Cursor:
     def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
         """Adds the assignment's audit, if it has one, and returns the window to run first.
 
-        Under a framework, dry runs come before the step. A script's own loop may count its iterations, so it gets no further windows.
-        There, a worker without a part computes one task of the audit in place of its dummy iterations.
+        Under a framework, dry runs come before the step. A script's own loop may count its iterations, so it gets no
+        further windows. There, a worker without a part computes one task of the audit in place of its dummy
+        iterations.
         """
         if not (audit := assignment.audit).number:
             return window
-        window, batches, order = dataclasses.replace(window, audit=audit), self._batches_of(assignment.step), self._setup.order
+        window, batches, order = (
+            dataclasses.replace(window, audit=audit),
+            self._batches_of(assignment.step),
+            self._setup.order,
+        )
         if isinstance(order, Order):
             self._begin_audit(audit, order.batches(window.epoch), window.index * self._setup.division.accumulation)
         else:
@@ -487,13 +568,15 @@ class Cursor:
         if pause.reason is Reason.SIT_OUT:
             self.audited = AuditState()
         else:
-            self._begin_dry_runs(pause.audit, Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING)
+            self._begin_dry_runs(
+                pause.audit, Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING
+            )
 
     def _begin_dry_runs(self, audit: Audit, kind: Kind) -> None:
         """Queues the dry runs of a background audit or a calibration.
 
-        Any batches will do, because this worker may not know the run's order of the data yet. It takes them from the middle of the epoch,
-        because some samplers put the longest batch first.
+        Any batches will do, because this worker may not know the run's order of the data yet. It takes them from the
+        middle of the epoch, because some samplers put the longest batch first.
         """
         order, epoch = self._setup.order, self.progress.epoch
         if order is None:  # A script without a loader has no batches for dry runs.
@@ -505,18 +588,28 @@ class Cursor:
         self._queue_dry_runs(audit, kind)
 
     def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
-        """Takes the candidates from `first` on. It leaves out the last batch if it can, because that one may be short."""
+        """Takes the candidates from `first` on.
+
+        It leaves out the last batch if it can, because that one may be short.
+        """
         if audit.number != self.audited.number or not audit.number:
             division = self._setup.division
             count = len(batches) - (len(batches) > division.accumulation)
-            candidates = [batches[(first + number) % count] for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))]
+            candidates = [
+                batches[(first + number) % count]
+                for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))
+            ]
             self.audited = AuditState(audit.number, candidates, self.rule.multiple)
 
     def _queue_dry_runs(self, audit: Audit, kind: Kind) -> None:
         for task in audit.tasks:
             batches = self._audited_batches()
-            if iterations := [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]:
-                window = Window(kind, 0, 0, 0, iterations, rule=self.rule, audit=audit, task=task, audited_batches=len(batches))
+            if iterations := [
+                dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)
+            ]:
+                window = Window(
+                    kind, 0, 0, 0, iterations, rule=self.rule, audit=audit, task=task, audited_batches=len(batches)
+                )
                 self.audited.dry_runs.append(window)
             else:
                 self._decline(task, kind)
@@ -536,7 +629,11 @@ class Cursor:
             samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
             front = min(samples, max(contrast.FRONT, 3 * division.least))
             span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
-        iterations = division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0]) if audited else []
+        iterations = (
+            division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0])
+            if audited
+            else []
+        )
         if task.swaps and iterations:
             iterations = self._swapped(iterations, task.swaps)
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
@@ -546,7 +643,10 @@ class Cursor:
         return self._pad_with_dummies(self._cut(iterations), len(batches))
 
     def _swapped(self, iterations: list[Iteration], swaps: int) -> list[Iteration]:
-        """Swaps what the run may give to different workers: samples, or else whole micro-batches. Returns nothing if it can do neither."""
+        """Swaps what the run may give to different workers: samples, or else whole micro-batches.
+
+        Returns nothing if it can do neither.
+        """
         division, group = self._setup.division, self._group()
         if not self.slices_batches and len(iterations) > 1 and not division.keeps_iterations:
             swapped = contrast.swap(iterations, 1, swaps)
@@ -554,7 +654,9 @@ class Cursor:
         if not self.slices_batches or len(iterations[0].indices) < 2 * group:
             return []
         return [
-            dataclasses.replace(one, indices=contrast.swap(one.indices, group, swaps)) if len(one.indices) >= 2 * group else one
+            dataclasses.replace(one, indices=contrast.swap(one.indices, group, swaps))
+            if len(one.indices) >= 2 * group
+            else one
             for one in iterations
         ]
 
@@ -569,7 +671,9 @@ class Cursor:
         if not audited.batches:
             batches = audited.candidates
             if audited.number and setup.reader and setup.division.batch_size:
-                traits = watchdog.load(setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES)))
+                traits = watchdog.load(
+                    setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES))
+                )
                 batches = contrast.arrange(batches, traits, self._group(), audited.number)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
@@ -577,15 +681,20 @@ class Cursor:
     def _pad_with_dummies(self, iterations: list[Iteration], count: int) -> list[Iteration]:
         """Fills a window of a script's own loop up to `count` iterations.
 
-        The dummies come last, which moves the real batches to other positions. So the audit detects a loop that picks data by position.
-        A loop that follows its windows needs them only until an audit has passed. On a slow worker they take most of an audit's time.
+        The dummies come last, which moves the real batches to other positions. So the audit detects a loop that picks
+        data by position. A loop that follows its windows needs them only until an audit has passed. On a slow worker
+        they take most of an audit's time.
         """
         if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
             return iterations
         if self.follows_windows and self.rule.has_passed_audit:
             return iterations
-        iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (count - len(iterations))
-        return [dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)]
+        iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (
+            count - len(iterations)
+        )
+        return [
+            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
+        ]
 
     def _next_of_audit(self) -> Window | None:
         audited, self.has_had_window = self.audited, True

@@ -21,11 +21,15 @@ def report(backend: Backend, settings: Settings, samples: int) -> None:
 def _report_cores(backend: Backend, settings: Settings) -> None:
     """By default, Slurm gives a task one core, however many GPUs it has."""
     try:
-        cores = len(os.sched_getaffinity(settings.agent))  # OpenMP may have bound this worker's own thread to one core.
+        # OpenMP may have bound this worker's own thread to one core.
+        cores = len(os.sched_getaffinity(settings.agent))
     except OSError:  # A worker in a container cannot see its agent.
         return
     if settings.local == 0 and cores < settings.locals:
-        text = f"{settings.locals} workers with GPUs share {cores} CPU core{'s' * (cores > 1)} on their machine, so the GPUs will wait"
+        text = (
+            f"{settings.locals} workers with GPUs share {cores} CPU core{'s' * (cores > 1)} on their machine, "
+            "so the GPUs will wait"
+        )
         way_out = f"Under Slurm, add --cpus-per-task={4 * settings.locals}. Under mpirun, add --bind-to none"
         backend.report(Effect.NOTE, "few_cores", f"{text}. {way_out}")
 
@@ -34,5 +38,8 @@ def _report_batch(backend: Backend, settings: Settings, samples: int) -> None:
     """Without Paceline, a framework multiplies the script's batch by the number of GPUs."""
     if samples and settings.rank and advice.caller != "script" and not settings.policy:
         text = f"all GPUs share the batch of one GPU, which has {samples} samples in a step"
-        way_out = "To train as with DDP on N GPUs, multiply the script's batch size, such as per_device_train_batch_size, by N"
+        way_out = (
+            "To train as with DDP on N GPUs, multiply the script's batch size, such as per_device_train_batch_size, "
+            "by N"
+        )
         backend.report(Effect.NOTE, "shared_batch", f"{text}. {way_out}")

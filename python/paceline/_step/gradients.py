@@ -1,7 +1,8 @@
 """Averages the gradients of all workers at the end of a backward pass, before the script looks at them.
 
-PyTorch calls `_on_gradient` for each parameter, which sends the buckets that are complete. At the end of the pass, `average` sends the
-rest, waits for the mean and writes it into `.grad`. Read on in `update_guard.py`, where the script calls its optimizer.
+PyTorch calls `_on_gradient` for each parameter, which sends the buckets that are complete. At the end of the pass,
+`average` sends the rest, waits for the mean and writes it into `.grad`. Read on in `update_guard.py`, where the script
+calls its optimizer.
 """
 
 from __future__ import annotations
@@ -51,7 +52,8 @@ class _Sent(NamedTuple):
 
 
 class _Route:
-    """Chooses the way of each gradient of one window: a collective while the run offers one, or else the run's own exchange.
+    """Chooses the way of each gradient of one window: a collective while the run offers one, or else the run's own
+    exchange.
 
     Invariant: all buckets of a gradient take one route. `exchange` and `flat` are those of the last gradient.
     """
@@ -66,12 +68,17 @@ class _Route:
         if not self.flat or bucket == self._model.buckets[-1]:  # A gradient begins with its last bucket.
             self.exchange, self.flat = (self._collective() if self._collective else None) or (self.own, self._own_flat)
         model, flat, exchange = self._model, self.flat, self.exchange
-        gradients = [own.grad for own in model.parameters[bucket.start - model.buffer_count : bucket.stop - model.buffer_count]]
+        gradients = [
+            own.grad for own in model.parameters[bucket.start - model.buffer_count : bucket.stop - model.buffer_count]
+        ]
         is_collective = exchange is not self.own
 
         def job() -> None:
             if float(weight) != 0:
-                dense = [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
+                dense = [
+                    gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient
+                    for gradient in gradients
+                ]
                 flat.load(bucket, dense, float(scale))
             if sends or is_collective:
                 exchange.ready(len(model.names) + 1 + flat.offsets[bucket.start], float(weight))
@@ -83,8 +90,9 @@ class _Route:
 class GradientAverager:
     """Hooks into the backward passes of a model.
 
-    It exchanges the whole accumulated `.grad`. The part that all workers have in common stays the same under a weighted mean, so a
-    step may have any number of backward passes. The header says for each tensor whether it has a gradient.
+    It exchanges the whole accumulated `.grad`. The part that all workers have in common stays the same under a
+    weighted mean, so a step may have any number of backward passes. The header says for each tensor whether it has a
+    gradient.
 
     Attributes
     ----------
@@ -142,20 +150,27 @@ class GradientAverager:
         self.ballot = self.tallied = SchedulerBallot()
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
-        self._pending: dict[int, tuple[int, int]] = {}  # `_fingerprints` at the end of a backward pass without an exchange.
+        # `_fingerprints` at the end of a backward pass without an exchange.
+        self._pending: dict[int, tuple[int, int]] = {}
         self.hooks = contextlib.ExitStack()
         for index, parameter in enumerate(model.parameters, model.buffer_count):
-            self._hook(parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index))
+            self._hook(
+                parameter, parameter.register_post_accumulate_grad_hook, functools.partial(self._on_gradient, index)
+            )
         self._scales = False
         if scales:
             self.apply_factors()
-        self._was_kept: dict[torch.Tensor, list[SupportsFloat]] = {}  # Norms of the gradients before each backward pass.
+        # Norms of the gradients before each backward pass.
+        self._was_kept: dict[torch.Tensor, list[SupportsFloat]] = {}
         for parameter in {*model.optimized[:1], *model.optimized[-1:]}:
             self._hook(parameter, parameter.register_hook, functools.partial(self._before_gradient, parameter))
 
     @property
     def weight(self) -> float:
-        """Weight of the next exchange. It must not change during a backward pass. Setting a tensor does not wait for its device."""
+        """Weight of the next exchange.
+
+        It must not change during a backward pass. Setting a tensor does not wait for its device.
+        """
         self._weight = float(self._weight)
         return self._weight
 
@@ -169,8 +184,13 @@ class GradientAverager:
 
     @property
     def adds_to_earlier_step(self) -> bool:
-        """Whether the script has kept a gradient from before `begin`. Only the first and the last parameter are watched."""
-        return self.backward_passes > 0 and any(all(float(norm) > 0 for norm in norms) for norms in self._was_kept.values())
+        """Whether the script has kept a gradient from before `begin`.
+
+        Only the first and the last parameter are watched.
+        """
+        return self.backward_passes > 0 and any(
+            all(float(norm) > 0 for norm in norms) for norms in self._was_kept.values()
+        )
 
     @property
     def has_changed_pending(self) -> bool:
@@ -205,9 +225,14 @@ class GradientAverager:
 
     @clock.overhead
     def announce_loss(self, loss: torch.Tensor | None) -> None:
-        """A backward pass begins at this loss, or with None at something else. Nothing tells which of several scalers has scaled it."""
+        """A backward pass begins at this loss, or with None at something else.
+
+        Nothing tells which of several scalers has scaled it.
+        """
         has_one_scale = sum(map(_compat.has_scaled, self._scalers)) <= 1
-        self.loss.running = Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
+        self.loss.running = (
+            Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
+        )
 
     def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
         if self._route and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
@@ -238,7 +263,9 @@ class GradientAverager:
             self._load_bucket(sends=True)
         # The next bucket waits at least for its first missing gradient, which usually comes last.
         bucket = buckets[self._unsent - 1]
-        self._quiet = range(next(itertools.filterfalse(self._complete.__contains__, bucket), bucket.stop) + 1, bucket.stop)
+        self._quiet = range(
+            next(itertools.filterfalse(self._complete.__contains__, bucket), bucket.stop) + 1, bucket.stop
+        )
 
     @clock.overhead
     def _on_backward_end(self) -> None:
@@ -289,7 +316,9 @@ class GradientAverager:
         exchange, flat = self._route.exchange, self._route.flat
         self._unsent = len(model.buckets)
         if buffers:
-            model.copier.start(functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.one_per_device])
+            model.copier.start(
+                functools.partial(flat.load, range(model.buffer_count), buffers), [*buffers, *model.one_per_device]
+            )
         exchange.count_overhead(model.copier.wait())
         own_buffers = flat.span(range(model.buffer_count)).clone() if buffers else None
         flags = [1.0] * model.buffer_count + [0.0 if gradient is None else 1.0 for gradient in gradients]
@@ -341,7 +370,9 @@ class GradientAverager:
             self.is_void = self.vote.must_repeat
         trained = range(model.buffer_count, len(model.names))
         targets = [
-            gradient if flag > 0 and gradient is not None and not gradient.is_sparse else self._new_target(flat, index, flag > 0)
+            gradient
+            if flag > 0 and gradient is not None and not gradient.is_sparse
+            else self._new_target(flat, index, flag > 0)
             for index, flag, gradient in zip(trained, flags[model.buffer_count :], sent.gradients)
         ]
         buffers = [] if sent.buffer_values is None else self._buffer_targets(flat, sent.buffers, sent.buffer_values)
@@ -356,20 +387,29 @@ class GradientAverager:
             store()
 
     def _new_target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
-        """Replaces a gradient that cannot take the mean. Returns the new one if it is dense, and still needs the mean."""
+        """Replaces a gradient that cannot take the mean.
+
+        Returns the new one if it is dense, and still needs the mean.
+        """
         parameter = self._model.parameters[index - self._model.buffer_count]
         gradient = parameter.grad
         if not has_mean:
             parameter.grad = None
         elif parameter in self._sparse if gradient is None else gradient.is_sparse:
-            parameter.grad = (flat.values(index).to_sparse(1) * float(self._scale)).to(parameter.device, parameter.dtype)
+            parameter.grad = (flat.values(index).to_sparse(1) * float(self._scale)).to(
+                parameter.device, parameter.dtype
+            )
         else:
             parameter.grad = torch.empty_like(parameter)
             return parameter.grad
         return None
 
-    def _buffer_targets(self, flat: FlatView, buffers: list[torch.Tensor], own: torch.Tensor) -> list[torch.Tensor | None]:
-        """Returns the buffers that get the mean. Where the mean differs only by rounding, a buffer keeps its own value.
+    def _buffer_targets(
+        self, flat: FlatView, buffers: list[torch.Tensor], own: torch.Tensor
+    ) -> list[torch.Tensor | None]:
+        """Returns the buffers that get the mean.
+
+        Where the mean differs only by rounding, a buffer keeps its own value.
 
         Even a mean of equal numbers has a rounding error, which must not change a constant such as a mask.
         """
@@ -377,7 +417,10 @@ class GradientAverager:
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
         torch.where(is_same, own, mean, out=mean)
         spans = zip(buffers, offsets, offsets[1:])
-        return [None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor for tensor, begin, end in spans]
+        return [
+            None if tensor.dtype == torch.float64 and is_same[begin:end].all() else tensor
+            for tensor, begin, end in spans
+        ]
 
     # ---- checks before the update ----
 
@@ -391,9 +434,14 @@ class GradientAverager:
         if not gradients or (writes == self._screened and not is_scaled):
             return
         self._screened = writes
-        # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local damage.
+        # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local
+        # damage.
         assignment = self._assignment
-        step = assignment.step if assignment and (assignment.is_compared or assignment.mode in ("local", "pushed")) else None
+        step = (
+            assignment.step
+            if assignment and (assignment.is_compared or assignment.mode in ("local", "pushed"))
+            else None
+        )
         sample = self._sampler.sample(by_parameter, step)
         if assignment and assignment.is_compared:
             self._compared.append(Norm(sample))
@@ -405,12 +453,16 @@ class GradientAverager:
         if self._screen(norm / scale if scale else math.inf):
             return
         self.is_void = True
-        for gradient in gradients:  # The script may accumulate on top of them, and the replica may go to other workers.
+        # The script may accumulate on top of them, and the replica may go to other workers.
+        for gradient in gradients:
             gradient.detach().zero_()
         self._model.reset_broken_statistics()
 
     def report_norms(self) -> None:
-        """Sends the norms that `screen` has kept. Reading them waits for the device, which is busy with the optimizer's step by now."""
+        """Sends the norms that `screen` has kept.
+
+        Reading them waits for the device, which is busy with the optimizer's step by now.
+        """
         while self._screen and self._compared:
             self._screen(float(self._compared.pop()))
 
@@ -428,7 +480,10 @@ class GradientAverager:
     # ---- factors, losses and hooks ----
 
     def scale_own(self, is_possible: bool) -> bool:
-        """Applies `factor` to gradients that the script has set by hand. Returns False if they need it, but cannot get it."""
+        """Applies `factor` to gradients that the script has set by hand.
+
+        Returns False if they need it, but cannot get it.
+        """
         gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
         if self._has_had_backward or not is_possible:  # They may be older gradients.
             return not gradients or not _norm(gradients)
@@ -443,7 +498,10 @@ class GradientAverager:
         self._scales = True
 
     def share_loss(self, loss: SupportsFloat) -> None:
-        """The next exchange averages this into `loss`. The caller skips no iteration, so the step needs no vote on that."""
+        """The next exchange averages this into `loss`.
+
+        The caller skips no iteration, so the step needs no vote on that.
+        """
         self.vote = None
         self.loss.replace(loss)
 
@@ -468,7 +526,11 @@ class GradientAverager:
     def _fingerprints(self) -> dict[int, tuple[int, int]]:
         """Returns the identity of each gradient and its number of writes, by the index of its parameter."""
         gradients = enumerate(self._model.gradients())
-        return {index: (id(gradient), _compat.count_writes([gradient])) for index, gradient in gradients if gradient is not None}
+        return {
+            index: (id(gradient), _compat.count_writes([gradient]))
+            for index, gradient in gradients
+            if gradient is not None
+        }
 
     def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
         is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.

@@ -33,12 +33,18 @@ def connect(setup: Setup, enrollment: Enrollment, replica: Replica) -> Backend:
 
 
 def _accepts_other_settings(setup: Setup) -> bool:
-    """If the machines' settings may differ, each worker must take the replica's. So no edit of them can take effect."""
+    """If the machines' settings may differ, each worker must take the replica's.
+
+    So no edit of them can take effect.
+    """
     return not set(_SETTINGS).isdisjoint(setup.settings.accepted_topics)
 
 
 class Membership:
-    """Holds the process's one connection, which outlasts its trainings. Each training calls `describe` and then `join`."""
+    """Holds the process's one connection, which outlasts its trainings.
+
+    Each training calls `describe` and then `join`.
+    """
 
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
@@ -49,15 +55,22 @@ class Membership:
         """Looks at the script as it would train alone. Returns the setup with the findings."""
         own = origin.describe(components)
         withheld = setup.settings.withheld_topics
-        found = facts.collect(components, None if "data" in withheld else setup.loader, epoch, setup.optimizer_settings)
+        found = facts.collect(
+            components, None if "data" in withheld else setup.loader, epoch, setup.optimizer_settings
+        )
         is_fresh = facts.is_fresh(components)
-        if is_fresh and not setup.settings.is_remote:  # An argument may name the script's own checkpoint, or another machine's folder.
+        # An argument may name the script's own checkpoint, or another machine's folder.
+        if is_fresh and not setup.settings.is_remote:
             found.append(facts.of_arguments())
         self._facts = [fact for fact in found if fact.topic not in withheld]
         is_augmented = any(fact.name.startswith(AUGMENTED) for fact in self._facts)
-        settings = {topic: {fact.name: fact.value for fact in self._facts if fact.topic == topic} for topic in _SETTINGS}
+        settings = {
+            topic: {fact.name: fact.value for fact in self._facts if fact.topic == topic} for topic in _SETTINGS
+        }
         is_editable = is_fresh and not _accepts_other_settings(setup)
-        return dataclasses.replace(setup, origin=own, is_augmented=is_augmented, editable_settings=settings if is_editable else None)
+        return dataclasses.replace(
+            setup, origin=own, is_augmented=is_augmented, editable_settings=settings if is_editable else None
+        )
 
     def join(self, setup: Setup, replica: Replica) -> Backend:
         """Fixes the order of the data, and enrolls for a training's first phase."""

@@ -1,4 +1,6 @@
-"""Computes a worker's part in several iterations if its memory is too small for one, and notices when the memory runs out."""
+"""Computes a worker's part in several iterations if its memory is too small for one, and notices when the memory runs
+out.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,10 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def report_out_of_memory(settings: Settings, error: BaseException, samples: int) -> None:
-    """Tells the agent to start this worker again. It frees the failed iteration, because the worker may have to give its replica."""
+    """Tells the agent to start this worker again.
+
+    It frees the failed iteration, because the worker may have to give its replica.
+    """
     traceback.clear_frames(error.__traceback__)
     environment.library().paceline_out_of_memory(settings.to_agent, samples)
 
@@ -56,7 +61,8 @@ class Cutter:
     limit
         Maximum number of samples in an iteration, or 0 for no limit.
     accumulation
-        Iterations between two optimizer calls of the script. With 0 an adapter accumulates any number of iterations by itself.
+        Iterations between two optimizer calls of the script. With 0 an adapter accumulates any number of iterations by
+        itself.
     """
 
     limit: int = 0
@@ -99,8 +105,9 @@ class Cutter:
 class Accumulator:
     """Adds up the gradients of cut iterations for a script with its own loop, which knows nothing of the cuts.
 
-    The script sees zeros after each iteration but the last one, and its optimizer does nothing then. After the last iteration it finds the
-    gradient of the uncut iterations. The sums are kept in the host's memory, because the device has none to spare.
+    The script sees zeros after each iteration but the last one, and its optimizer does nothing then. After the last
+    iteration it finds the gradient of the uncut iterations. The sums are kept in the host's memory, because the device
+    has none to spare.
     """
 
     def __init__(self, parameters: Sequence[torch.Tensor], loss_scale: Callable[[], float]) -> None:
@@ -120,10 +127,14 @@ class Accumulator:
 
     @torch.no_grad()
     def add(self, weight: float) -> float | None:
-        """Takes the gradient of a backward pass. At the end of a batch it puts the sum into `.grad`, and returns the batch's weight."""
+        """Takes the gradient of a backward pass.
+
+        At the end of a batch it puts the sum into `.grad`, and returns the batch's weight.
+        """
         if not self._is_new and self._ends_batch:
             raise InvalidArgument(
-                "this worker computes its part of a batch in several iterations, which allows one backward() for each batch",
+                "this worker computes its part of a batch in several iterations, "
+                "which allows one backward() for each batch",
                 "add the losses and call backward() once, or use a smaller batch size on all machines",
             )
         self._weight += weight if self._is_new else 0.0
@@ -137,13 +148,17 @@ class Accumulator:
         if not self._ends_batch:
             return None
         for number, total in self._open.items():
-            self._done[number] = total / self._weight + self._done[number] if number in self._done else total / self._weight
+            self._done[number] = (
+                total / self._weight + self._done[number] if number in self._done else total / self._weight
+            )
         for number, total in self._done.items():
             parameter = self._parameters[number]
             if total.is_sparse or (parameter.grad is not None and parameter.grad.is_sparse):
                 parameter.grad = (total * scale).to(parameter)
             else:
-                parameter.grad = (torch.empty_like(parameter) if parameter.grad is None else parameter.grad).copy_(total * scale)
+                parameter.grad = (torch.empty_like(parameter) if parameter.grad is None else parameter.grad).copy_(
+                    total * scale
+                )
         return self._weight
 
     @torch.no_grad()

@@ -28,7 +28,9 @@ from paceline._step.window import Window
 class OpenPhase:
     """Owns the hooks into the model and the watchers, until `close`. Only `counters` outlasts a phase."""
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, counters: CounterWatch) -> None:
+    def __init__(
+        self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, counters: CounterWatch
+    ) -> None:
         self._setup, self.backend, self.replica = setup, backend, replica
         scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
         scales |= setup.has_own_loop and not setup.division.keeps_iterations

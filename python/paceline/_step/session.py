@@ -16,7 +16,8 @@ An adapter that owns its loop does this:
             scheduler.step()
             optimizer.zero_grad()
 
-`next_window` gets each window from `cursor.py`, and creates a `Step` for it. Read on in `cursor.py`, at `Cursor.next_window`.
+`next_window` gets each window from `cursor.py`, and creates a `Step` for it. Read on in `cursor.py`, at
+`Cursor.next_window`.
 """
 
 from __future__ import annotations
@@ -68,9 +69,9 @@ from paceline.errors import InvalidArgument
 class Session:
     """Leads a script through a run, with a frozen `setup`, a `cursor` over epochs and data, and the open `step`.
 
-    Its `Membership` joins the run at the first `next_window`. Its `UpdateGuard` wraps `optimizer.step` and `scheduler.step`, and its
-    `phase` hooks into the backward pass and has the watchers. So the adapter makes these calls as it would alone.
-    The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
+    Its `Membership` joins the run at the first `next_window`. Its `UpdateGuard` wraps `optimizer.step` and
+    `scheduler.step`, and its `phase` hooks into the backward pass and has the watchers. So the adapter makes these
+    calls as it would alone. The run reads and writes the script's state only inside `next_window` and `leave_epoch`.
     These two raise SystemExit or KeyboardInterrupt when the run has ended for this worker.
     An adapter may read the fields of the session and its parts, but changes them only through methods.
     """
@@ -84,10 +85,12 @@ class Session:
         self.loss_report = LossReport(self)
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
-        self.search: dict[str, Any] = {}  # State of a search for hyperparameters. Other workers read it before they join a training.
+        # State of a search for hyperparameters. Other workers read it before they join a training.
+        self.search: dict[str, Any] = {}
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
-        self._earlier_models: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()  # Models of this script's finished trainings.
+        # Models of this script's finished trainings.
+        self._earlier_models: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()
         self._reset()
 
     def _reset(self) -> None:
@@ -108,7 +111,10 @@ class Session:
     # ---- before the first window ----
 
     def begin_training(self) -> None:
-        """Ends the last training, if there is one. Afterwards the session takes other objects, and counts its steps from 0."""
+        """Ends the last training, if there is one.
+
+        Afterwards the session takes other objects, and counts its steps from 0.
+        """
         if not self.has_joined:
             return
         self.leave_epoch()
@@ -125,7 +131,9 @@ class Session:
         self._reset()
 
     def add(self, *objects: object) -> None:
-        """Adds models, optimizers, schedulers and gradient scalers. Add several optimizers in the order of their steps.
+        """Adds models, optimizers, schedulers and gradient scalers.
+
+        Add several optimizers in the order of their steps.
 
         Raises
         ------
@@ -138,7 +146,9 @@ class Session:
         self._update_guard.guard_optimizers()
 
     def compare_frozen(self, prepared: Iterable[object]) -> None:
-        """Takes all that a framework has prepared. The run refuses a worker whose frozen models among these objects differ.
+        """Takes all that a framework has prepared.
+
+        The run refuses a worker whose frozen models among these objects differ.
 
         It leaves out the models of earlier trainings, because a worker may have missed their steps.
         """
@@ -152,7 +162,9 @@ class Session:
         if record and record.ending is not None and record.training == self.setup.phase.training:
             self.begin_training()
         if self.has_joined:
-            raise InvalidArgument("paceline.register_average() was called after the first batch", "call it before the training loop")
+            raise InvalidArgument(
+                "paceline.register_average() was called after the first batch", "call it before the training loop"
+            )
         self.components.averages.append(average)
 
     def configure(self, **options: Any) -> None:
@@ -160,7 +172,9 @@ class Session:
         self._check_not_joined()
         self.setup = dataclasses.replace(self.setup, **options)
 
-    def use_loader(self, loader: DataLoader[Any], accumulation: int = 1, keeps_iterations: bool = True, limit: int | None = None) -> None:
+    def use_loader(
+        self, loader: DataLoader[Any], accumulation: int = 1, keeps_iterations: bool = True, limit: int | None = None
+    ) -> None:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
         A step has `accumulation` batches, and an epoch at most `limit`. `Division` explains `keeps_iterations`.
@@ -176,20 +190,25 @@ class Session:
     def watch_updates(self, on_update: Callable[[Optimizer, bool], bool]) -> None:
         """Reports each `optimizer.step()` to an adapter that cannot see the loop.
 
-        The session calls `on_update(optimizer, False)` before the update, and skips the update if the result is False. It calls
-        `on_update(optimizer, True)` afterwards.
+        The session calls `on_update(optimizer, False)` before the update, and skips the update if the result is False.
+        It calls `on_update(optimizer, True)` afterwards.
         """
         self._update_guard.on_update = on_update
 
     def start_at(self, step: int, epoch: int | None = None, index: int | None = None, calls: int = 0) -> None:
-        """The script goes on from a checkpoint of its own. Call it after `use_loader`. A run that has begun keeps its own position.
+        """The script goes on from a checkpoint of its own.
 
-        `index` is the step's number in its epoch. Without it, a stream is read from its first epoch on. `Progress` explains `calls`.
+        Call it after `use_loader`. A run that has begun keeps its own position.
+
+        `index` is the step's number in its epoch. Without it, a stream is read from its first epoch on. `Progress`
+        explains `calls`.
         """
         self._check_not_joined()
         epochs, rest = divmod(step, self.setup.epoch_steps or ENDLESS)
         index = rest if index is None else min(index, step)
-        self.cursor = Cursor(Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls))
+        self.cursor = Cursor(
+            Progress(step, epochs if epoch is None else epoch, step - index, run_start=step, updates=step, calls=calls)
+        )
         self.recorder.start_at(step)
 
     def count_from(self, steps: int, own_steps: int | None = None) -> None:
@@ -206,19 +225,27 @@ class Session:
             progress.updates = steps
 
     def skips_checkpoint(self) -> bool:
-        """A framework cannot find the script's own checkpoint. Returns True if the first machine's replica will replace it."""
+        """A framework cannot find the script's own checkpoint.
+
+        Returns True if the first machine's replica will replace it.
+        """
         if skips := self.settings.is_remote and not self.settings.policy and not self.has_joined:
             self.configure(lacks_checkpoint=True)
         return skips
 
     def _check_not_joined(self) -> None:
         if self.has_joined:
-            raise InvalidArgument("the training has begun already", "set up its models, optimizers and data before the first batch")
+            raise InvalidArgument(
+                "the training has begun already", "set up its models, optimizers and data before the first batch"
+            )
 
     # ---- one step, in the order of the calls ----
 
     def begin_epoch(self, epoch: int | None = None) -> None:
-        """The script begins a loop over its data: by default the next one. The schedulers make up for epochs that it leaves out."""
+        """The script begins a loop over its data: by default the next one.
+
+        The schedulers make up for epochs that it leaves out.
+        """
         self.leave_epoch()
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
         saving.show(self.moment.epoch, -1)
@@ -227,7 +254,8 @@ class Session:
     def next_window(self, or_dummy: bool = False) -> Window | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
-        With `or_dummy`, an epoch without a window for this worker gets one dummy window, because scripts expect a batch.
+        With `or_dummy`, an epoch without a window for this worker gets one dummy window, because scripts expect a
+        batch.
         """
         self._join()
         if last := self.step:
@@ -291,7 +319,10 @@ class Session:
         )
 
     def _schedule_end(self, schedules: Sequence[Schedule]) -> int | None:
-        """A loop that stops by its own count would train past its schedule, where a cosine rises again. Other loops end as alone."""
+        """A loop that stops by its own count would train past its schedule, where a cosine rises again.
+
+        Other loops end as alone.
+        """
         end = known_end(schedules[0].scheduler) if self.setup.has_lagging_counter and len(schedules) == 1 else None
         if end is None or end < schedules[0].steps:  # The script has resumed beyond the end on purpose.
             return None
@@ -322,7 +353,9 @@ class Session:
         if is_from_start:
             self.cursor.forget_run_epoch()
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
-        self.phase = OpenPhase(self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters)
+        self.phase = OpenPhase(
+            self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters
+        )
 
     def _open(self, step: Step) -> Window:
         self.step = step
@@ -335,14 +368,19 @@ class Session:
 
     @clock.overhead
     def read(self, one: Iteration) -> Any:
-        """Returns the batch of an iteration of the open window, as the loader collates it. Read the iterations in their order."""
+        """Returns the batch of an iteration of the open window, as the loader collates it.
+
+        Read the iterations in their order.
+        """
         assert self.setup.reader
         if self.step:
             for watcher in self._watchers:
                 watcher.begin_read(self.step, one)
         if self.window and self.window.kind in (Kind.READING, Kind.DRY_READING):
             return watchdog.load(self._join().auditor.read, one)
-        return watchdog.load(self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one)))
+        return watchdog.load(
+            self.setup.reader.read, one.indices, (later.indices for later in self._iterations_after(one))
+        )
 
     def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
         """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
@@ -352,7 +390,10 @@ class Session:
 
     @clock.overhead
     def begin_iteration(self, one: Iteration) -> Step:
-        """The script runs its loop's body on this iteration of the open window now. It ends with the next one, or with the window."""
+        """The script runs its loop's body on this iteration of the open window now.
+
+        It ends with the next one, or with the window.
+        """
         assert self.step
         for watcher in self._watchers:
             watcher.end_iteration(self.step)
@@ -363,22 +404,31 @@ class Session:
         return self.step
 
     def weigh(self, weight: float | torch.Tensor) -> None:
-        """The accumulated gradient is a mean over `weight` tokens. Call it between `begin_iteration` and the backward pass."""
+        """The accumulated gradient is a mean over `weight` tokens.
+
+        Call it between `begin_iteration` and the backward pass.
+        """
         if self.step:
             self.step.weigh(weight)
 
     @clock.overhead
     def should_step(self) -> bool:
-        """Says whether this iteration ends a window, and its update counts. After a window it answers for that window."""
+        """Says whether this iteration ends a window, and its update counts.
+
+        After a window it answers for that window.
+        """
         if self.has_joined:
             self.follow_windows()
             self.counters.on_should_step()
         return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
 
     def follow_windows(self) -> None:
-        """Notes that the script has asked whether its window ends. Such a loop needs no dummy iterations to keep a counter right.
+        """Notes that the script has asked whether its window ends.
 
-        A question in the window's last iteration proves nothing, because the script may have found that iteration by its own counter.
+        Such a loop needs no dummy iterations to keep a counter right.
+
+        A question in the window's last iteration proves nothing, because the script may have found that iteration by
+        its own counter.
         """
         if self.step and not self.step.ends_window:
             if self.cursor.pads_windows:
@@ -415,7 +465,9 @@ class Session:
         return self.cursor.await_window()
 
     def dummy_window(self, iterations: int = 0) -> Window:
-        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler. By default it is as long as a real one.
+        """Begins a window that changes neither the model, nor an optimizer, nor a scheduler.
+
+        By default it is as long as a real one.
 
         If the script has not begun to train the open window, `next_window` returns that one again.
         """
@@ -428,8 +480,9 @@ class Session:
     def _check_schedulers(self, step: Step) -> Window | None:
         """Returns a dummy window to run before the step, if a scheduler may lag behind the run.
 
-        On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows whether the script calls
-        its scheduler in each step. The scheduler can then catch up before the first real update. Or the schedule turns out to be over.
+        On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows
+        whether the script calls its scheduler in each step. The scheduler can then catch up before the first real
+        update. Or the schedule turns out to be over.
         """
         setup, schedules = self.setup, self.replica.schedules
         end = self.replica.schedule_end
@@ -444,7 +497,9 @@ class Session:
         for schedule in schedules:
             schedule.begin_check()
         self._pause(step)
-        return self._open(self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK)))
+        return self._open(
+            self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK))
+        )
 
     def _pause(self, step: Step) -> None:
         for watcher in self._watchers:
@@ -456,11 +511,19 @@ class Session:
     # ---- the end of an epoch and of the script ----
 
     def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
-        if last and last.is_aborted and last.window.step == self.progress.step and not (self.cursor.is_behind or self.cursor.is_done):
-            report_disagreement(self.backend, "only some workers have left their loop, and that has ended the epoch for all")
+        if (
+            last
+            and last.is_aborted
+            and last.window.step == self.progress.step
+            and not (self.cursor.is_behind or self.cursor.is_done)
+        ):
+            report_disagreement(
+                self.backend, "only some workers have left their loop, and that has ended the epoch for all"
+            )
         if or_dummy and not self.cursor.has_had_window:
             return self.dummy_window()
-        # Another worker has made the schedule's last step. The loop's body runs once more, so that it can save at that step.
+        # Another worker has made the schedule's last step. The loop's body runs once more, so that it can save at that
+        # step.
         if self.cursor.is_past_schedule and last and last.window.counts and last.window.step + 1 < self.progress.step:
             return self.dummy_window()
         self.cursor.end_loop()
@@ -472,7 +535,10 @@ class Session:
 
     @clock.overhead
     def leave_epoch(self) -> None:
-        """The script has left its loop before the end of the epoch. Afterwards the model has the steps of all workers."""
+        """The script has left its loop before the end of the epoch.
+
+        Afterwards the model has the steps of all workers.
+        """
         for watcher in self._watchers:
             watcher.leave_loop()
         if self._paused:
@@ -480,7 +546,8 @@ class Session:
         step = self.step
         self._left = step
         is_untrained = not self.has_trained
-        if step and is_untrained and step.window.is_dry_run:  # The dry run has measured nothing, so the next loop repeats it.
+        # The dry run has measured nothing, so the next loop repeats it.
+        if step and is_untrained and step.window.is_dry_run:
             self._pause(step)
         if step and is_untrained and step.window.counts and self.backend.replicates:
             self._pause(step)
@@ -520,7 +587,10 @@ class Session:
         self.replica.framework = framework
 
     def swap_schedulers(self, old: Sequence[Any], new: Sequence[Any]) -> None:
-        """A framework steps the `new` schedulers from now on, in place of the `old` ones. The two lists may overlap."""
+        """A framework steps the `new` schedulers from now on, in place of the `old` ones.
+
+        The two lists may overlap.
+        """
         schedulers, schedules = self.components.schedulers, self.replica.schedules
         for schedule in [one for one in schedules if one.scheduler in old and one.scheduler not in new]:
             schedule.release()
@@ -625,4 +695,6 @@ def shared_files() -> files.SharedFiles:
         return current().has_joined and bool(current().replica.trained_sample())
 
     assert environment.settings
-    return files.SharedFiles(environment.settings, saving.board, lambda: (current().moment, current().cursor.is_behind), is_trained)
+    return files.SharedFiles(
+        environment.settings, saving.board, lambda: (current().moment, current().cursor.is_behind), is_trained
+    )

@@ -32,7 +32,10 @@ from paceline.errors import InvalidArgument
 
 @dataclasses.dataclass(frozen=True)
 class Setup:
-    """The options and the data of one worker. The session replaces it with a more complete one until it joins the run."""
+    """The options and the data of one worker.
+
+    The session replaces it with a more complete one until it joins the run.
+    """
 
     settings: Settings
     phase: Phase = Phase()
@@ -41,11 +44,13 @@ class Setup:
     after_refresh: Callable[[], object] | None = None
     last_step: int = 0  # First step after the script's training, or 0 if the script does not say.
     sync_step: Callable[[], int | None] = lambda: None  # Next step before which a framework validates or saves.
-    optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)  # A framework's clipping must agree too.
+    # A framework's clipping must agree too.
+    optimizer_settings: Mapping[str, object] = dataclasses.field(default_factory=dict)
     logs_whole_loss: bool = False  # Whether the adapter gives its framework the loss of all workers.
     has_own_loop: bool = False  # False under a framework, where the adapter corrects the counters.
     has_all_components: bool = False  # Whether a framework has named all optimizers, schedulers and scalers.
-    starts_epochs_after_wait: bool = False  # Whether the hooks of an epoch's start follow the wait for its first window.
+    # Whether the hooks of an epoch's start follow the wait for its first window.
+    starts_epochs_after_wait: bool = False
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
@@ -57,10 +62,13 @@ class Setup:
     own_batching: Batching = Batching()
     run_batching: Batching | None = None  # The run's batches, if this machine has other data and so another length.
     origin: Any = None  # Result of `origin.describe` before the first step.
-    editable_settings: SettingFacts | None = None  # None if the script takes the optimizer's settings from each replica.
-    uses_run_epochs: bool = False  # Whether the loop gets its epochs from `paceline.epochs`, so that its `origin` does not matter.
+    # None if the script takes the optimizer's settings from each replica.
+    editable_settings: SettingFacts | None = None
+    # Whether the loop gets its epochs from `paceline.epochs`, so that its `origin` does not matter.
+    uses_run_epochs: bool = False
     search: str | None = None  # As in `Batching`.
-    lacks_checkpoint: bool = False  # Whether the script has gone on without a checkpoint that only the first machine has.
+    # Whether the script has gone on without a checkpoint that only the first machine has.
+    lacks_checkpoint: bool = False
     division: Division = Division()  # Division of the run's batches.
     costs: Costs | None = None  # None unless the samples have known, unequal lengths.
     cutter: Cutter = Cutter()
@@ -89,7 +97,10 @@ class Setup:
 
     @property
     def shares_whole_batches(self) -> bool:
-        """Whether the least part is one batch. Lockstep still divides a step that accumulates several, but a policy does not."""
+        """Whether the least part is one batch.
+
+        Lockstep still divides a step that accumulates several, but a policy does not.
+        """
         return self.keeps_batches_whole and not self.settings.policy
 
     @property
@@ -132,7 +143,9 @@ class Setup:
             return self.costs.short_batch
         return self.order.any_batch(epoch) if self.order else None
 
-    def with_loader(self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None) -> Setup:
+    def with_loader(
+        self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None
+    ) -> Setup:
         if loader.num_workers:
             # Audits start processes of their own. Under forkserver, each one would spend seconds on importing PyTorch.
             _compat.preload_in_fork_server("torch")
@@ -142,7 +155,9 @@ class Setup:
             return setup._with_batching(Batching(stream.batch_size, accumulation, limit or ENDLESS), keeps_iterations)
         size = 0
         if loader.batch_sampler is not None:
-            size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(-len(loader.dataset) // max(1, len(loader)))  # type: ignore[arg-type]
+            size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(
+                -len(loader.dataset) // max(1, len(loader))
+            )  # type: ignore[arg-type]
         length = min(len(loader), limit or len(loader))
         setup = self._with_batching(Batching(size, accumulation, length), keeps_iterations)
         if setup.run_batching:
@@ -157,21 +172,29 @@ class Setup:
         return self._with_batching(Batching(batch_size, self.division.accumulation), keeps_iterations=True)
 
     def with_model(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> Setup:
-        """Returns the final setup. It never cuts the partitions of a code, because all workers must compute them alike."""
+        """Returns the final setup.
+
+        It never cuts the partitions of a code, because all workers must compute them alike.
+        """
         whole = max(1, self.division.batch_size)
         is_audited = bool(self.order and optimizers) and not self.settings.policy
         least = whole if self.shares_whole_batches else min(batch_norm.first_min_samples(model, is_audited), whole)
         division = dataclasses.replace(self.division, least=least)
         is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
         can_cut = (
-            is_simple and self.order is not None and division.batch_size > 0 and not self.settings.code and not self.shares_whole_batches
+            is_simple
+            and self.order is not None
+            and division.batch_size > 0
+            and not self.settings.code
+            and not self.shares_whole_batches
         )
         return dataclasses.replace(self, division=division, can_cut=can_cut)
 
     def compare_with_first_script(self) -> str:
         """Returns the warning of `origin.compare`. Raises InvalidArgument if the two scripts cannot train together.
 
-        It may wait until the first script has enrolled. Call it as late as possible, so that the machines prepare at the same time.
+        It may wait until the first script has enrolled. Call it as late as possible, so that the machines prepare at
+        the same time.
         """
         if self.own_batching == Batching():  # The script has named no batches.
             return ""
@@ -181,9 +204,12 @@ class Setup:
         run.require_same_steps(self.own_batching)
         if not self.has_own_loop or self.uses_run_epochs or self.phase.training:
             return ""
-        if self.settings.policy and not (self.settings.is_resumed and self.settings.is_main_now):  # Only the main loop ends the run.
+        # Only the main loop ends the run.
+        if self.settings.policy and not (self.settings.is_resumed and self.settings.is_main_now):
             return ""
-        return origin.compare(self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint, self.settings.is_resumed)
+        return origin.compare(
+            self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint, self.settings.is_resumed
+        )
 
     def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
         division = self.division
@@ -219,7 +245,10 @@ class Setup:
         return "data" in self.settings.accepted_topics
 
     def _with_batching(self, own: Batching, keeps_iterations: bool) -> Setup:
-        """Learns how many samples this worker takes at once. A machine with other data also needs the length of the run's epochs."""
+        """Learns how many samples this worker takes at once.
+
+        A machine with other data also needs the length of the run's epochs.
+        """
         run, limit = ask_run(self.settings, self.phase.training, waits=self._has_own_data)
         if not (run and self._has_own_data and not self.stream and run.differs_only_in_length(own)):
             run = None
@@ -237,10 +266,16 @@ class Setup:
         division, cutter = self.division, self.cutter
         if not cutter.limit or not division.batch_size or (self.can_cut and not cutter.accumulation):
             return division.units
-        if self.order and not self.can_cut and cutter.limit < division.batch_size and (self.settings.policy or self.shares_whole_batches):
+        if (
+            self.order
+            and not self.can_cut
+            and cutter.limit < division.batch_size
+            and (self.settings.policy or self.shares_whole_batches)
+        ):
             raise InvalidArgument(
                 f"this machine takes {cutter.limit} samples at once, and a batch has {division.batch_size}. "
-                "Several iterations need one optimizer without a closure, batches that may be divided, and no gradient code",
+                "Several iterations need one optimizer without a closure, batches that may be divided, "
+                "and no gradient code",
                 "use split batches",
             )
         return max(division.least, min(division.units, cutter.limit))

@@ -1,7 +1,8 @@
 """Lets the workers agree on the shuffle of an epoch.
 
-Other loaders, such as that of a validation, draw seeds from the same generator as the training loader. The number of these foreign seeds
-decides the next shuffle, and it differs if only one worker validates. `order.Seeds` has the details.
+Other loaders, such as that of a validation, draw seeds from the same generator as the training loader. The number of
+these foreign seeds decides the next shuffle, and it differs if only one worker validates. `order.Seeds` has the
+details.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ from paceline._base.backend import Assignment, Backend, Certainty, Effect, Vote
 class SeedVote:
     """Chooses one count of foreign seeds for all workers.
 
-    The main worker's count is right, because that worker validates as the script does alone. If it is lost or sits out, the vote takes the
-    first of these that exists: the result of an aborted try of this step, the other workers' count, the last epoch's count.
+    The main worker's count is right, because that worker validates as the script does alone. If it is lost or sits
+    out, the vote takes the first of these that exists: the result of an aborted try of this step, the other workers'
+    count, the last epoch's count.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -58,5 +60,10 @@ class SeedVote:
         return Vote(certainty=Certainty.COUNTED, seeds=self._count) if validates else Vote()
 
     def _report_guess(self) -> None:
-        text = "the shuffle may differ from that alone, because it depends on the validation of a main worker that missed an epoch's start"
-        self._backend.report(Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator")
+        text = (
+            "the shuffle may differ from that alone, because it depends on the validation of a main worker that "
+            "missed an epoch's start"
+        )
+        self._backend.report(
+            Effect.DIFFERENCE, "guessed_order", f"{text}. Give the training loader its own torch.Generator"
+        )

@@ -14,13 +14,15 @@ def report_disagreement(backend: Backend, what: str) -> None:
 class SkipVote:
     """Each exchange has a vote on what the workers' scripts have left out: backward passes, or the last update.
 
-    All workers get the same tally. So they all repeat the step, or none does, and the engine sees only a step with more exchanges.
+    All workers get the same tally. So they all repeat the step, or none does, and the engine sees only a step with
+    more exchanges.
     """
 
     def __init__(self, backend: Backend, lacks_update: bool, can_repeat: bool) -> None:
         self.can_repeat = can_repeat
         self.must_repeat = False
-        self.is_outvoted = False  # Whether this worker has no weight, and has treated its last iteration unlike the others.
+        # Whether this worker has no weight, and has treated its last iteration unlike the others.
+        self.is_outvoted = False
         self._backend, self._lacks_update = backend, lacks_update
         self._before: int | None = None  # Backward passes before the present iteration.
         self._earlier = 0  # Hash of the earlier iterations that were skipped.

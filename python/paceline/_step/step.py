@@ -1,7 +1,7 @@
 """One step of one worker, from its first iteration to its commit or abort.
 
-The session begins and ends each window. In between, the script's `backward()` runs the hooks of `gradients.py`, and its `optimizer.step()`
-reaches `Step.may_update` through `update_guard.py`. Read on in these two files.
+The session begins and ends each window. In between, the script's `backward()` runs the hooks of `gradients.py`, and
+its `optimizer.step()` reaches `Step.may_update` through `update_guard.py`. Read on in these two files.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from paceline._step.window import Kind, Start, Window
 from paceline.errors import InvalidArgument
 
 _SAMPLE_EVERY = 16  # Exact steps between two drift checks.
-# Updates before the run concludes that a script accumulates gradients. Earlier steps may lack an update because of bad gradients.
+# Updates before the run concludes that a script accumulates gradients. Earlier steps may lack an update because of bad
+# gradients.
 _SETTLED_AFTER = 8
 
 
@@ -37,20 +38,24 @@ class Step:
     """Runs a list of iterations, and then commits or aborts. Only a commit moves the replica.
 
     Some iterations cannot commit: a dummy, a cut iteration before the last one, and the rest of a void step. A step is
-    void if one of its exchanges has failed. Calls of optimizers, schedulers and scalers are held in these iterations: they do nothing.
-    A `Savepoint` undoes the other changes, such as those of batch norm's statistics.
+    void if one of its exchanges has failed. Calls of optimizers, schedulers and scalers are held in these iterations:
+    they do nothing. A `Savepoint` undoes the other changes, such as those of batch norm's statistics.
 
-    A void step usually aborts, and the run repeats it. But nothing can undo an update, so the first update pins the step. A pinned step
-    commits even if it becomes void, and the run trains its samples later.
+    A void step usually aborts, and the run repeats it. But nothing can undo an update, so the first update pins the
+    step. A pinned step commits even if it becomes void, and the run trains its samples later.
     """
 
-    def __init__(self, window: Window, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager) -> None:
+    def __init__(
+        self, window: Window, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager
+    ) -> None:
         self.window = window
         self.has_updated = False  # Whether the script has called an optimizer in this window.
-        self.has_stepped = False  # Whether it has called an optimizer or a scaler in this iteration, even if the call was held.
+        # Whether it has called an optimizer or a scaler in this iteration, even if the call was held.
+        self.has_stepped = False
         self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
         self.has_diverged = False  # Whether this replica lacks a change that the others have made in the step.
-        self.is_call_dropped = False  # Whether another worker's GradScaler has left out the present call of an optimizer.
+        # Whether another worker's GradScaler has left out the present call of an optimizer.
+        self.is_call_dropped = False
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._iteration: Iteration | None = None
         self._is_weighed = False  # Whether an iteration counts by something else than its samples.
@@ -60,7 +65,8 @@ class Step:
         self._exchange = window.assignment.exchange if window.assignment else None
         self._has_gradient = window.trains or self._exchange is not None
         self._is_refused = window.rule.audit_result == AuditResult.DIFFERS
-        self.is_sum = setup.loss_reduction == "sum" or window.rule.audit_result == AuditResult.SUM  # Whether the loss adds up its samples.
+        # Whether the loss adds up its samples.
+        self.is_sum = setup.loss_reduction == "sum" or window.rule.audit_result == AuditResult.SUM
         self._roll_back: Callable[[], None] = lambda: None
         self._vote = SkipVote(backend, False, False)
 
@@ -76,7 +82,10 @@ class Step:
 
     @property
     def needs_whole_repeat(self) -> bool:
-        """Whether the step has aborted because only some workers have skipped their parts. The run's step is still open then."""
+        """Whether the step has aborted because only some workers have skipped their parts.
+
+        The run's step is still open then.
+        """
         return self._vote.must_repeat
 
     @property
@@ -105,7 +114,10 @@ class Step:
 
     @property
     def ends_window(self) -> bool:
-        """Whether the present iteration is the window's last. Without a shared loader an adapter makes its own iterations."""
+        """Whether the present iteration is the window's last.
+
+        Without a shared loader an adapter makes its own iterations.
+        """
         one = self._iteration
         return one is None or (one is self.window.iterations[-1] if self._setup.order else one.exchanges)
 
@@ -117,10 +129,14 @@ class Step:
         screen = window.assignment.screen if window.assignment and self._has_gradient else None
         self._gradients.begin(self._exchange, window.start is Start.VOID, screen, window.assignment)
         self._gradients.is_audit_only = window.traits.measures
-        self._gradients.on_gradient = window.assignment.on_gradient if window.assignment and self._has_gradient else None
+        self._gradients.on_gradient = (
+            window.assignment.on_gradient if window.assignment and self._has_gradient else None
+        )
         if self._exchange:
             lacks_update = self._replica.progress.open_steps > 0
-            self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, window.counts and not self._is_pinned)
+            self._gradients.vote = self._vote = SkipVote(
+                self._backend, lacks_update, window.counts and not self._is_pinned
+            )
         if not self._has_gradient:
             self._roll_back = self._replica.model.set_aside()
         self.keep_changes()
@@ -128,7 +144,8 @@ class Step:
     def keep_changes(self) -> None:
         """Takes the savepoint to which an abort rolls back.
 
-        A script may peek at its first batch and then initialise its model. The adapter calls this again then, so an abort keeps that work.
+        A script may peek at its first batch and then initialise its model. The adapter calls this again then, so an
+        abort keeps that work.
         """
         if not self._is_pinned:
             self._roll_back = Savepoint(self._replica.model).roll_back
@@ -169,7 +186,8 @@ class Step:
             is_missing = has_few_updates and gradients.backward_passes >= count - 1 and not replica.scales_loss
             if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
                 raise InvalidArgument(
-                    "this worker computes its part in several iterations, which needs backward() and optimizer.step() in each step",
+                    "this worker computes its part in several iterations, "
+                    "which needs backward() and optimizer.step() in each step",
                     f"{advice.accumulation()} if the script accumulates gradients",
                 )
 
@@ -180,7 +198,9 @@ class Step:
         if self._is_refused or 1 < self._setup.division.batch_size <= rule.multiple:
             progress.has_refused_slices = True
         elif is_sliced and progress.has_refused_slices:
-            text = "slicing has changed the gradient earlier in the training, though not for the samples of a later audit"
+            text = (
+                "slicing has changed the gradient earlier in the training, though not for the samples of a later audit"
+            )
             self._backend.report(Effect.UNCHECKED, "unconfirmed", text)
 
     # ---- the script calls its optimizer ----
@@ -188,7 +208,8 @@ class Step:
     def should_step(self) -> bool:
         """Says whether an update would count now.
 
-        If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of that held call.
+        If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of that held
+        call.
         """
         if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
             self.count_update(self.allows_update)
@@ -209,13 +230,19 @@ class Step:
         may_be_older = self.has_updated or self._replica.progress.open_steps
         has_one_factor = len({one.weight for one in self.window.iterations}) == 1
         if not gradients.scale_own(has_one_factor and not may_be_older):
-            text = "the run cannot weight the gradients that the script sets by hand. Use torch.autograd.backward(parameters, gradients)"
+            text = (
+                "the run cannot weight the gradients that the script sets by hand. "
+                "Use torch.autograd.backward(parameters, gradients)"
+            )
             self._backend.report(Effect.DIFFERENCE, "manual_gradients", text)
         if gradients.is_pending or not gradients.backward_passes:
             gradients.average()
 
     def _hand_over(self, optimizer: Optimizer) -> bool:
-        """The gradients go to the servers, to nobody after an overflow, or to the optimizer. Returns True in the last case."""
+        """The gradients go to the servers, to nobody after an overflow, or to the optimizer.
+
+        Returns True in the last case.
+        """
         assignment = self.window.assignment
         assert assignment
         if assignment.push:
@@ -230,18 +257,24 @@ class Step:
     def _pushed_weight(self) -> float:
         """Returns the weight of the pushed gradient, which covers all iterations of the window.
 
-        A gradient code fixes its weights in advance. So under a code the weight is the share of the samples, and never a count of tokens.
+        A gradient code fixes its weights in advance. So under a code the weight is the share of the samples, and never
+        a count of tokens.
         """
         setup, division = self._setup, self._setup.division
         if not setup.settings.code and not (division.keeps_iterations and division.accumulation > 1):
             return self._gradients.weight
         if self._is_weighed and setup.checked_batch and not setup.settings.code:
-            text = "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
+            text = (
+                "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
+            )
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
         return self.window.weight / (self.window.accumulation(setup) if setup.order else 1)
 
     def _skip_like_scaler(self, optimizer: Optimizer) -> None:
-        """Another worker's GradScaler skips this update. It still calls a fused optimizer, and that call pins the step."""
+        """Another worker's GradScaler skips this update.
+
+        It still calls a fused optimizer, and that call pins the step.
+        """
         self.is_call_dropped = not _compat.skips_overflow_itself(optimizer)
         if not self.is_call_dropped:
             self.pin()
@@ -277,7 +310,8 @@ class Step:
         self.has_updated |= was_allowed or not self.window.traits.assigned
 
     def count_scaler_update(self) -> None:
-        self.has_stepped, self.is_call_dropped = True, False  # After an overflow the scaler does not call the optimizer.
+        # After an overflow the scaler does not call the optimizer.
+        self.has_stepped, self.is_call_dropped = True, False
 
     # ---- the window ends ----
 
@@ -305,10 +339,13 @@ class Step:
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
-        is_closed = self.has_updated or (self.has_stepped and self._backend.replicates)  # A scaler has dropped the gradients.
+        # A scaler has dropped the gradients.
+        is_closed = self.has_updated or (self.has_stepped and self._backend.replicates)
         progress.count_step(self.window.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
         if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
-            text = f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
+            text = (
+                f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
+            )
             self._backend.report(Effect.WAITS, "accumulation", text)
         if order and self.window.index == 0:  # In a void step, some workers may lack the result of the `SeedVote`.
             progress.foreign_seeds = order.foreign_seeds = 0 if is_void else order.foreign_seeds
@@ -345,7 +382,9 @@ class Step:
     # ---- for adapters and watchers ----
 
     def hold_until_last_iteration(self) -> Window:
-        """Treats the window's batches as cut iterations, so that the script may step and zero its gradients after each one."""
+        """Treats the window's batches as cut iterations, so that the script may step and zero its gradients after each
+        one.
+        """
         iterations = [
             dataclasses.replace(iteration, updates=iteration is self.window.iterations[-1], ends_batch=True)
             for iteration in self.window.iterations
@@ -359,12 +398,18 @@ class Step:
             self._is_weighed = True
 
     def accumulate(self, one: Iteration) -> None:
-        """Makes this worker's gradient as large as that of the whole step. Each exchange has the weight of all its iterations."""
+        """Makes this worker's gradient as large as that of the whole step.
+
+        Each exchange has the weight of all its iterations.
+        """
         self._gradients.factor *= self.window.accumulation(self._setup) * self.window.scale(one)
         self._gradients.weight = self.window.weight
 
     def drop_padding(self) -> None:
-        """Leaves out the dummies between this iteration and the window's last one. An audit needs them, so that all loops count alike."""
+        """Leaves out the dummies between this iteration and the window's last one.
+
+        An audit needs them, so that all loops count alike.
+        """
         if self.window.audit.number:
             return
         iterations = self.window.iterations

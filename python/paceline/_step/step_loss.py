@@ -1,4 +1,7 @@
-"""The loss of one step. It takes the same way as the gradient, so after an exchange it is the loss of the whole batch."""
+"""The loss of one step.
+
+It takes the same way as the gradient, so after an exchange it is the loss of the whole batch.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ class Term(NamedTuple):
     factor: float = 1.0
 
     def __float__(self) -> float:
-        return float(self.loss) * self.factor / float(self.scale) if self.factor and float(self.scale) else 0.0  # A dummy may give NaN.
+        # A dummy may give NaN.
+        return float(self.loss) * self.factor / float(self.scale) if self.factor and float(self.scale) else 0.0
 
 
 class StepLoss:
@@ -41,5 +45,7 @@ class StepLoss:
         self.running = None
 
     def end_batch(self, total_weight: float) -> None:
-        self._terms += [term._replace(factor=term.factor * weight / total_weight) for term, weight in self._cuts if total_weight]
+        self._terms += [
+            term._replace(factor=term.factor * weight / total_weight) for term, weight in self._cuts if total_weight
+        ]
         self._cuts = []

@@ -1,6 +1,7 @@
 """Gives each value that a script logs its step and its weight, and tells the run about this worker.
 
-paceline/runtime/telemetry.h sends the values, and paceline/report/observer/metric_means.h averages them over the workers.
+paceline/runtime/telemetry.h sends the values, and paceline/report/observer/metric_means.h averages them over the
+workers.
 """
 
 from __future__ import annotations
@@ -46,7 +47,9 @@ def checked(metrics: Mapping[str, Any]) -> Values:
         A name is no short text, or a value is no single real number.
     """
     if not isinstance(metrics, Mapping):
-        raise InvalidArgument(f"paceline.log() got a {type(metrics).__name__}", 'give a dictionary, such as {"loss": loss}')
+        raise InvalidArgument(
+            f"paceline.log() got a {type(metrics).__name__}", 'give a dictionary, such as {"loss": loss}'
+        )
     return [(_name(name), _value(name, value)) for name, value in metrics.items()]
 
 
@@ -62,7 +65,9 @@ def usable(metrics: Mapping[str, Any]) -> Values:
 @functools.lru_cache(maxsize=1024)
 def _name(name: object) -> bytes:
     if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= _MAX_NAME:
-        raise InvalidArgument(f"paceline.log() got the name {name!r:.80}", f"give a printable text of 1 to {_MAX_NAME} bytes")
+        raise InvalidArgument(
+            f"paceline.log() got the name {name!r:.80}", f"give a printable text of 1 to {_MAX_NAME} bytes"
+        )
     return name.encode()
 
 
@@ -74,7 +79,9 @@ def _value(name: str, value: Any) -> SupportsFloat:
         return float(value)
     elif getattr(value, "size", 0) == 1 and getattr(getattr(value, "dtype", None), "kind", "?") in "biuf":  # NumPy
         return float(value.item())
-    what = type(value).__name__ + (f" of shape {tuple(value.shape)}" if isinstance(getattr(value, "shape", None), tuple) else "")
+    what = type(value).__name__ + (
+        f" of shape {tuple(value.shape)}" if isinstance(getattr(value, "shape", None), tuple) else ""
+    )
     raise InvalidArgument(f"paceline.log() got a {what} for {name!r}", "give one real number, for example the mean")
 
 
@@ -108,8 +115,9 @@ class SessionState(Protocol):
 class Recorder:
     """Keeps a session's values until their step is made, and then hands them to the sender.
 
-    A value from inside the loop belongs to the optimizer step that trains its batch, and weighs the samples of its iteration. A value from
-    outside belongs to the last step, and weighs the samples that this worker has trained since it last logged that name there.
+    A value from inside the loop belongs to the optimizer step that trains its batch, and weighs the samples of its
+    iteration. A value from outside belongs to the last step, and weighs the samples that this worker has trained since
+    it last logged that name there.
     """
 
     def __init__(self, session: SessionState) -> None:
@@ -120,7 +128,8 @@ class Recorder:
         self._process = os.getpid()  # A loader's forked processes must not send.
         self._weight = _Weight()
         self._samples = self._committed_samples = 0.0  # Samples that this worker has trained.
-        self._logged_outside: dict[bytes, tuple[float, float]] = {}  # For each name, `_samples` at its last value, and its weight.
+        # For each name, `_samples` at its last value, and its weight.
+        self._logged_outside: dict[bytes, tuple[float, float]] = {}
         self._open: list[tuple[bytes, SupportsFloat, _Weight]] = []  # Values whose step is not made yet.
         self._ready: list[tuple[bytes, int, SupportsFloat, float]] = []
         self._before: tuple[_Weight, int | None] | None = None  # Weight and optimizer step of the window before.
@@ -148,7 +157,9 @@ class Recorder:
         self._last_epoch = end
 
     def follow_step(self, follows: bool) -> None:
-        """While this is on, values belong to the window before: the open one has begun inside `optimizer.step()`, and has no batch yet."""
+        """While this is on, values belong to the window before: the open one has begun inside `optimizer.step()`, and
+        has no batch yet.
+        """
         self._follows_step = follows
 
     def log(self, values: Values, samples: float | None = None) -> None:
@@ -161,7 +172,8 @@ class Recorder:
             if self._before:
                 self._hold(values, *self._before)
                 self._send(waits=False)
-        elif step.window.assignment and (not step.window.assignment.is_replay or session.setup.settings.is_main_now):  # It may validate.
+        elif step.window.assignment and (not step.window.assignment.is_replay or session.setup.settings.is_main_now):
+            # It may validate.
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
@@ -179,7 +191,8 @@ class Recorder:
         session, window, self._before = self._session, step.window, None
         if window.assignment is None:
             return
-        if is_void:  # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
+        # The run trains these samples again. A value that is not finite may be the reason, so people must see it.
+        if is_void:
             self._open = [metric for metric in self._open if not math.isfinite(metric[1])]
             self._samples = self._committed_samples
         self._committed_samples = self._samples
@@ -232,7 +245,10 @@ class Recorder:
         self._open = []
 
     def _send(self, waits: bool) -> bool:
-        """Without `waits`, values on a GPU stay there until the interval is over. Returns False if this process cannot send."""
+        """Without `waits`, values on a GPU stay there until the interval is over.
+
+        Returns False if this process cannot send.
+        """
         if self._sender is None or os.getpid() != self._process:
             return False
         if (now := time.monotonic()) >= self._due:
@@ -249,11 +265,22 @@ class Recorder:
     def _describe(self) -> None:
         assert self._sender
         progress = self._session.progress
-        parameters = (parameter for model in self._session.components.models for parameter in model.parameters() if not parameter.is_meta)
+        parameters = (
+            parameter
+            for model in self._session.components.models
+            for parameter in model.parameters()
+            if not parameter.is_meta
+        )
         name, used, total = _device(next(parameters, torch.empty(0)).device)
         steps, epoch_steps = self._lengths()
-        first = max(0, self._offset + progress.run_start // max(1, progress.period)) if self._offset else max(0, progress.run_start)
-        self._sender.describe(name.encode()[:_MAX_NAME], used, total, steps and self._offset + steps, epoch_steps, first, progress.period)
+        first = (
+            max(0, self._offset + progress.run_start // max(1, progress.period))
+            if self._offset
+            else max(0, progress.run_start)
+        )
+        self._sender.describe(
+            name.encode()[:_MAX_NAME], used, total, steps and self._offset + steps, epoch_steps, first, progress.period
+        )
 
     def _lengths(self) -> tuple[int, int]:
         """Returns the optimizer steps of the training and of an epoch. Each is 0 if it is unknown."""
@@ -285,7 +312,10 @@ class Recorder:
 
 
 def _device(device: torch.device) -> tuple[str, int, int]:
-    """Returns its name, and the used and the total bytes of its memory. With 0, the sender reports those of the process."""
+    """Returns its name, and the used and the total bytes of its memory.
+
+    With 0, the sender reports those of the process.
+    """
     if device.type == "cpu":
         threads = torch.get_num_threads()
         return f"CPU, {threads} thread{'s' * (threads != 1)}", 0, 0

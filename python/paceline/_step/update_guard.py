@@ -1,9 +1,10 @@
 """Decides whether a call of an optimizer, a scheduler or a scaler takes effect.
 
-A script makes these calls in each window, also in a dummy or in a step that the run repeats. They must change nothing there.
+A script makes these calls in each window, also in a dummy or in a step that the run repeats. They must change nothing
+there.
 
-`UpdateGuard._step` replaces `optimizer.step`, and asks `Step.may_update`. When the script wants its next batch, `Step.end_window` in
-`step.py` commits the step.
+`UpdateGuard._step` replaces `optimizer.step`, and asks `Step.may_update`. When the script wants its next batch,
+`Step.end_window` in `step.py` commits the step.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ class _NoUpdate(Exception):
 
 
 class UpdateGuard:
-    """Wraps the script's objects, and asks the open step about each call. An optimizer keeps its wrapper for all trainings."""
+    """Wraps the script's objects, and asks the open step about each call.
+
+    An optimizer keeps its wrapper for all trainings.
+    """
 
     def __init__(self, session: _Session) -> None:
         self._session = session
@@ -65,7 +69,10 @@ class UpdateGuard:
         return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), around)
 
     def guard_scaler(self, scaler: torch.amp.GradScaler) -> None:
-        """Wraps `scaler.update`. A held call keeps the loss scale, but still clears the scaler's record of unscaled optimizers."""
+        """Wraps `scaler.update`.
+
+        A held call keeps the loss scale, but still clears the scaler's record of unscaled optimizers.
+        """
         inner = type(scaler).update
 
         def update(own: torch.amp.GradScaler, *args: Any, **kwargs: Any) -> None:
@@ -76,15 +83,19 @@ class UpdateGuard:
 
         _patches.OPTIMIZER.override(scaler, "update", update)
 
-    def _step(self, optimizer: Optimizer, reads_loss: bool, inner: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    def _step(
+        self, optimizer: Optimizer, reads_loss: bool, inner: Callable[..., Any], /, *args: Any, **kwargs: Any
+    ) -> Any:
         """Stands in for the `step` of any optimizer. A step that is left out still runs its closure once.
 
-        An optimizer that cannot do without a closure decides by its loss, as LBFGS does. So it gets the loss of the whole batch.
+        An optimizer that cannot do without a closure decides by its loss, as LBFGS does. So it gets the loss of the
+        whole batch.
         """
         session = self._session
         closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
         result: Any = None
-        rates: list[tuple[dict[str, Any], Any]] = []  # Learning rates to restore, so that the script never sees a scaled one.
+        # Learning rates to restore, so that the script never sees a scaled one.
+        rates: list[tuple[dict[str, Any], Any]] = []
 
         def begin_update() -> bool:
             if not self._may_update(optimizer):
@@ -114,7 +125,11 @@ class UpdateGuard:
             elif closure is None:
                 result = inner(*args, **kwargs) if begin_update() else None
             else:
-                result = inner(checked_closure, *args[1:], **kwargs) if args else inner(**kwargs | {"closure": checked_closure})
+                result = (
+                    inner(checked_closure, *args[1:], **kwargs)
+                    if args
+                    else inner(**kwargs | {"closure": checked_closure})
+                )
         except _NoUpdate:
             pass
         finally:
@@ -159,13 +174,18 @@ class UpdateGuard:
 
     def _count_update_outside_loop(self, optimizer: Optimizer) -> None:
         session, phase, progress = self._session, self._session.phase, self._session.progress
-        if phase and progress.open_steps:  # The script applies the gradients of its last batches. All workers have the same.
+        # The script applies the gradients of its last batches. All workers have the same.
+        if phase and progress.open_steps:
             if optimizer is session.components.optimizers[-1]:
                 progress.updates, progress.open_steps = progress.updates + 1, 0
                 phase.replica.mark_trained()
         elif (phase or session.setup.order) and not session.cursor.is_behind:
             warn_of_step_outside_loop()
-            if phase and session.setup.order and any(parameter.grad is not None for parameter in phase.replica.model.parameters):
+            if (
+                phase
+                and session.setup.order
+                and any(parameter.grad is not None for parameter in phase.replica.model.parameters)
+            ):
                 text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
                 text += advice.choose("give it to paceline.prepare()", "leave it out")
                 phase.backend.report(Effect.DIFFERENCE, "outside_loop", text)
@@ -180,7 +200,8 @@ class UpdateGuard:
         session = self._session
         if session.step is None:
             return session.cursor.epoch < session.progress.epoch  # The replica has passed the end of this epoch.
-        if session.setup.order is None and session.step.window.assignment:  # The optimizer has ended the window that the call belongs to.
+        # The optimizer has ended the window that the call belongs to.
+        if session.setup.order is None and session.step.window.assignment:
             return False
         return not session.step.counts
 
@@ -189,7 +210,9 @@ class UpdateGuard:
 def warn_of_step_outside_loop() -> None:
     """The script trains without the run."""
     logger.warning(
-        "paceline: optimizer.step() was called outside the loop over the prepared loader, so the workers do not share this training. "
-        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. Instead of "
+        "paceline: optimizer.step() was called outside the loop over the prepared loader, "
+        "so the workers do not share this training. "
+        "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. "
+        "Instead of "
         "skipping batches with another loader, use `paceline run --resume latest`"
     )

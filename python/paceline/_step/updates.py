@@ -11,9 +11,9 @@ from torch.optim import Optimizer
 def local_rate_factor(optimizer: Optimizer, share: float) -> float:
     """Returns the factor for the learning rate of a local step on that share of a batch, which lies in (0, 1].
 
-    The gradient of a part is noisier than that of the batch, so Adam divides it by more. If the gradient is all noise, the merged
-    step shrinks with the root of the share. Without noise it does not shrink. The factor is the geometric mean of the two
-    corrections. docs/explanation/local-steps.md has the measurements.
+    The gradient of a part is noisier than that of the batch, so Adam divides it by more. If the gradient is all noise,
+    the merged step shrinks with the root of the share. Without noise it does not shrink. The factor is the geometric
+    mean of the two corrections. docs/explanation/local-steps.md has the measurements.
     """
     is_adam = isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW))
     is_adam |= getattr(optimizer, "optimizer_name", None) == "adam"  # All kinds of Adam and AdamW in bitsandbytes.

@@ -1,4 +1,7 @@
-"""A window has one worker's iterations up to one call of the optimizer. `cursor.py` makes the windows, and `step.py` runs them."""
+"""A window has one worker's iterations up to one call of the optimizer.
+
+`cursor.py` makes the windows, and `step.py` runs them.
+"""
 
 from __future__ import annotations
 
@@ -122,18 +125,31 @@ class Window:
         return self.assignment.parts
 
     def accumulation(self, setup: Setup) -> int:
-        """Returns the number of micro-batches that the script has in this step alone. A dummy or an extra window stands for a full step."""
+        """Returns the number of micro-batches that the script has in this step alone.
+
+        A dummy or an extra window stands for a full step.
+        """
         count = self.audited_batches or setup.division.accumulation
-        if (own := self.assignment) and own.is_extra and own.push and setup.order:  # A push belongs to one step, which may be short.
-            return min(count, setup.epoch_batches - (self.index - own.step + own.parts[0].step) % setup.epoch_steps * count)
-        return count if self.assignment is None or self.assignment.is_extra else min(count, setup.epoch_batches - self.index * count)
+        # A push belongs to one step, which may be short.
+        if (own := self.assignment) and own.is_extra and own.push and setup.order:
+            return min(
+                count, setup.epoch_batches - (self.index - own.step + own.parts[0].step) % setup.epoch_steps * count
+            )
+        return (
+            count
+            if self.assignment is None or self.assignment.is_extra
+            else min(count, setup.epoch_batches - self.index * count)
+        )
 
     def is_last(self, setup: Setup) -> bool:
         """Says whether its step ends an epoch or the training."""
         return self.index + 1 == setup.epoch_steps or self.step + 1 == setup.last_step
 
     def batches(self, setup: Setup) -> Sequence[Any]:
-        """Returns the indices of the batches that the script has in this step alone. The window must count, and share a loader."""
+        """Returns the indices of the batches that the script has in this step alone.
+
+        The window must count, and share a loader.
+        """
         assert setup.order
         if isinstance(setup.order, Stream):
             return setup.order.window(self.index)
@@ -141,5 +157,7 @@ class Window:
         return setup.order.batches(self.epoch)[self.index * count : (self.index + 1) * count]
 
     def scale(self, one: Iteration) -> float:
-        """Returns the factor for an iteration's mean loss with which the accumulated gradient is the mean over this window."""
+        """Returns the factor for an iteration's mean loss with which the accumulated gradient is the mean over this
+        window.
+        """
         return one.weight / self.weight if self.weight else 1.0

@@ -23,7 +23,8 @@ from paceline._launch.ssh.host import HostError
 _MAX_BYTES = 10**12
 _MAX_FILES = 10**6  # Folders and links count too.
 _RESERVE_BYTES = 5 * 10**9
-_MAX_HEADER_BYTES = 1 << 15  # Room for a path and a link's target of 4 kB each, and for the 10 kB that tarfile reads ahead.
+# Room for a path and a link's target of 4 kB each, and for the 10 kB that tarfile reads ahead.
+_MAX_HEADER_BYTES = 1 << 15
 _MAX_DEPTH = 100  # Python creates and deletes folders by recursion.
 _MAX_NAMED_LINKS = 1000
 _CHUNK_BYTES = 1 << 20
@@ -39,14 +40,17 @@ class Quota:
     def __init__(self, folder: Path) -> None:
         self._folder, disk = folder, os.statvfs(folder)
         self._reserve = min(_RESERVE_BYTES, shutil.disk_usage(folder).free // 2)
-        self._max_files = min(_MAX_FILES, disk.f_favail // 2) if disk.f_files else _MAX_FILES  # Btrfs counts no inodes.
+        # Btrfs counts no inodes.
+        self._max_files = min(_MAX_FILES, disk.f_favail // 2) if disk.f_files else _MAX_FILES
         self._bytes = self._files = 0
 
     def take(self, files: int, size: int) -> None:
         """Raises HostError unless these files, of `size` bytes in all, may be written."""
         self._files, self._bytes = self._files + files, self._bytes + size
         if self._files > self._max_files:
-            raise HostError(f"it sends more than {self._max_files} files; pack them into one archive there, or copy them yourself")
+            raise HostError(
+                f"it sends more than {self._max_files} files; pack them into one archive there, or copy them yourself"
+            )
         if self._bytes > _MAX_BYTES:
             raise HostError(f"it sends more than {terminal.size(_MAX_BYTES)}; copy the files that you need yourself")
         self.check_room(size)
@@ -73,7 +77,10 @@ def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None], quota: 
         if not content:
             continue
         path.parent.mkdir(parents=True, exist_ok=True)
-        with open(path, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file, contextlib.ExitStack() as undo:
+        with (
+            open(path, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file,
+            contextlib.ExitStack() as undo,
+        ):
             undo.callback(path.unlink)  # A broken transfer leaves only whole files.
             while chunk := content.read(_CHUNK_BYTES):
                 quota.check_room(member.size - file.tell())
@@ -108,7 +115,9 @@ def _members(stream: IO[bytes]) -> Iterator[tuple[tarfile.TarInfo, IO[bytes] | N
         with tarfile.open(fileobj=cast(IO[bytes], bounded), mode="r|") as archive:
             while member := archive.next():
                 if member.issparse() or member.size < 0:
-                    raise HostError("its archive has a sparse file, which Paceline never asks for; do not trust that machine")
+                    raise HostError(
+                        "its archive has a sparse file, which Paceline never asks for; do not trust that machine"
+                    )
                 bounded.end = archive.offset + _MAX_HEADER_BYTES
                 yield member, archive.extractfile(member) if member.isfile() else None
                 vars(archive).update(members=[], pax_headers={})  # tarfile keeps all that it has read.
@@ -126,6 +135,9 @@ def _checked_name(member: tarfile.TarInfo) -> PurePosixPath:
 
 
 def _without_repository(name: PurePosixPath) -> PurePosixPath:
-    """Renames what makes a repository, since the host deletes its copy. For git, any folder with a file HEAD may be one."""
+    """Renames what makes a repository, since the host deletes its copy.
+
+    For git, any folder with a file HEAD may be one.
+    """
     name = PurePosixPath(*(f"{part}.fetched" if part.lower() in _REPOSITORIES else part for part in name.parts))
     return name.with_suffix(".fetched") if name.name.lower() == "head" else name

@@ -33,13 +33,17 @@ def examine(on: str, addresses: list[str], as_json: bool, scratch: Path) -> int:
         own = [f"{ip}:{server.getsockname()[1]}" for ip in [*addresses, "127.0.0.1"] if ":" not in ip]
         findings = list(pool.map(lambda host: _finding(host, own), hosts))
     is_good = all(finding["good"] for finding in findings)
-    lines = [f"{'good ' if finding['good'] else 'wrong'}  {finding['host']}: {finding['what']}" for finding in findings]
+    lines = [
+        f"{'good ' if finding['good'] else 'wrong'}  {finding['host']}: {finding['what']}" for finding in findings
+    ]
     print(json.dumps({"good": is_good, "findings": findings}) if as_json else "\n".join(lines))
     return 0 if is_good else 5
 
 
 def _finding(host: Host, addresses: list[str]) -> dict[str, Any]:
-    found: dict[str, Any] = {"host": host.name, "good": False} | dict.fromkeys(["free_bytes", "route", "bytes_per_second"])
+    found: dict[str, Any] = {"host": host.name, "good": False} | dict.fromkeys(
+        ["free_bytes", "route", "bytes_per_second"]
+    )
     parts = []
     try:
         with host.connected():

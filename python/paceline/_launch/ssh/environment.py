@@ -1,7 +1,7 @@
 """Gives a host this machine's Python packages and this very Paceline.
 
-Each part is a folder in the cache's envs/. Its name has a hash of all that it was made from. It counts only if it has the file
-`.done`, and it never changes after that. So runs can share it, and an interrupted build does no harm.
+Each part is a folder in the cache's envs/. Its name has a hash of all that it was made from. It counts only if it has
+the file `.done`, and it never changes after that. So runs can share it, and an interrupted build does no harm.
 """
 
 from __future__ import annotations
@@ -71,7 +71,10 @@ class Environment:
                 own = self._packages = self._packages or packages.Packages()
             compiled = [name for name in own.files | own.private if name.endswith(".so")]
             if compiled and processor != platform.machine():
-                raise HostError(f"{compiled[0]} travels as a file, and is not for {processor}; install it there, and use --remote-python")
+                raise HostError(
+                    f"{compiled[0]} travels as a file, and is not for {processor}; "
+                    "install it there, and use --remote-python"
+                )
             if own.files:
                 entries.append(self._place(host, "packages", own.files, present))
             if own.private:
@@ -80,12 +83,22 @@ class Environment:
             modules = own.compiled
             venv = self._build(host, own, processor, f"{glibc} {driver}", present)
             if left_out := host.run(scripts.ENVIRONMENT, "list_left_out", venv).split():
-                host.say(f"goes on without {', '.join(left_out[:100])}. {venv}/left-out.log says why. Delete that folder to try again")
+                host.say(
+                    f"goes on without {', '.join(left_out[:100])}. {venv}/left-out.log says why. "
+                    "Delete that folder to try again"
+                )
             host.run('touch -c "$@"', venv, *entries)  # The cache keeps what was used last.
             python = f"{venv}/bin/python"
-        copies = [str(folder / source.relative_to(Path.cwd())) for source in paths if source.is_relative_to(Path.cwd())]
+        copies = [
+            str(folder / source.relative_to(Path.cwd())) for source in paths if source.is_relative_to(Path.cwd())
+        ]
         copies += filter(None, [host.settings.env.get("PYTHONPATH")])
-        commands = [os.path.dirname(program), *(f"{entry}/bin" for entry in entries[1:]), os.path.dirname(python), path]
+        commands = [
+            os.path.dirname(program),
+            *(f"{entry}/bin" for entry in entries[1:]),
+            os.path.dirname(python),
+            path,
+        ]
         variables = {"PATH": ":".join(commands), "PYTHONPATH": ":".join(entries + copies), "PACELINE_PYTHON": python}
         variables |= self._place_hub(host, f"{os.path.dirname(folder)}/huggingface", present)
         checks = Checks(host, python, {**passed, **host.settings.env, **variables})
@@ -125,7 +138,16 @@ class Environment:
             # uv also caches the packages that it compiles, and these fit only one build of PyTorch.
             downloads = f"{host.cache}/envs/downloads-{_hash(target, sorted(pin for pin in own.pins if pin.startswith('torch ')))}"
             pins = "\n".join(own.pins).encode()
-            notes = host.run(scripts.BUILD_ENVIRONMENT, venv, uv, version, downloads, own.torch_build, input=pins, seconds=_BUILD_SECONDS)
+            notes = host.run(
+                scripts.BUILD_ENVIRONMENT,
+                venv,
+                uv,
+                version,
+                downloads,
+                own.torch_build,
+                input=pins,
+                seconds=_BUILD_SECONDS,
+            )
             for note in notes.splitlines():
                 host.say(note)
         return venv
@@ -143,7 +165,10 @@ class Environment:
         return self._place(host, "uv", {"uv": self._uv(processor)}, present) + "/uv"
 
     def _place_hub(self, host: Host, cache: str, present: set[str]) -> dict[str, str]:
-        """Returns the variables that make a script use only what --hf-cache names. The host then has this machine's revisions."""
+        """Returns the variables that make a script use only what --hf-cache names.
+
+        The host then has this machine's revisions.
+        """
         variables: dict[str, str] = {}
         host.run(scripts.ENVIRONMENT, "unlink_entries", cache)
         for folder, files in self._hub.items():
@@ -159,12 +184,20 @@ class Environment:
     def _read_wheel(self, wheel: str) -> Files:
         try:
             with zipfile.ZipFile(wheel) as archive:
-                files: Files = {name: archive.read(name) for name in archive.namelist() if not re.search(r"^/|\.\./|/$", name)}
+                files: Files = {
+                    name: archive.read(name) for name in archive.namelist() if not re.search(r"^/|\.\./|/$", name)
+                }
         except (OSError, zipfile.BadZipFile) as error:
-            raise InvalidArgument(f"cannot read {wheel}: {error}", "name a wheel of Paceline", "--remote-wheel") from None
+            raise InvalidArgument(
+                f"cannot read {wheel}: {error}", "name a wheel of Paceline", "--remote-wheel"
+            ) from None
         for name, own in self._paceline.items():
             if name.endswith(".py") and files.get(name) != _content(own):
-                raise InvalidArgument(f"{wheel} is not this Paceline: {name} differs", "build both from the same sources", "--remote-wheel")
+                raise InvalidArgument(
+                    f"{wheel} is not this Paceline: {name} differs",
+                    "build both from the same sources",
+                    "--remote-wheel",
+                )
         return files
 
     def _place(self, host: Host, kind: str, files: Files, present: set[str], is_data: bool = False) -> str:
@@ -197,8 +230,18 @@ class Environment:
         if processor == platform.machine():
             return Path(find_uv_bin())
         target = tempfile.mkdtemp(dir=self._scratch)
-        download = [find_uv_bin(), "pip", "install", "uv", "--python", sys.executable, "--python-platform", f"{processor}-manylinux_2_28"]
-        done = subprocess.run([*download, "--quiet", "--target", target], capture_output=True, text=True)  # uv has its own deadlines.
+        download = [
+            find_uv_bin(),
+            "pip",
+            "install",
+            "uv",
+            "--python",
+            sys.executable,
+            "--python-platform",
+            f"{processor}-manylinux_2_28",
+        ]
+        # uv has its own deadlines.
+        done = subprocess.run([*download, "--quiet", "--target", target], capture_output=True, text=True)
         if done.returncode:
             raise HostError(f"{done.stderr}this machine cannot download uv for {processor}; use --remote-python")
         return Path(target, "bin/uv")
@@ -221,7 +264,11 @@ def _content(source: Path | bytes) -> bytes:
 
 
 def _stamp(source: Path | bytes) -> object:
-    return hashlib.sha256(source).digest() if isinstance(source, bytes) else (source.stat().st_size, source.stat().st_mtime_ns)
+    return (
+        hashlib.sha256(source).digest()
+        if isinstance(source, bytes)
+        else (source.stat().st_size, source.stat().st_mtime_ns)
+    )
 
 
 def _hash(*values: object) -> str:

@@ -37,7 +37,9 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
         if not name[:1].isdigit() or name != plain(name):
             raise ValueError(name)
     except (OSError, ValueError, LookupError, TypeError) as error:
-        raise InvalidArgument(f"{run} did not begin with --on HOST", "name another run from `paceline runs`") from error
+        raise InvalidArgument(
+            f"{run} did not begin with --on HOST", "name another run from `paceline runs`"
+        ) from error
     hosts = [Host(name, scratch, settings) for name, settings in (read_hosts(on) if on else known).items()]
     log_in(hosts)
     code = 0
@@ -62,14 +64,22 @@ def fetch(run: Path, scratch: Path, on: str = "") -> int:
 
 
 def _find_copies(host: Host, key: str, run: str, caches: dict[str, str]) -> list[str]:
-    """A copy has the name that its host had in the run. A host that still has its name leaves the others in a shared home alone."""
+    """A copy has the name that its host had in the run.
+
+    A host that still has its name leaves the others in a shared home alone.
+    """
     folders = {host.cache, *(f"{cache}/paceline" for cache in caches.values() if cache)}
     paths = sorted(set(host.run(scripts.FIND_RESULTS, key, run, *folders).split("\0")[:-1]))
     return [path for path in paths[:100] if host.name not in caches or path.endswith(f"/{key}-{plain(host.name)}")]
 
 
-def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callable[[str], None], quota: Quota | None = None) -> None:
-    """`run` is the run's folder on this machine. `tell_places` gets the sentence that says where the fetched files are."""
+def fetch_from(
+    host: Host, workspace: Workspace, run: Path, tell_places: Callable[[str], None], quota: Quota | None = None
+) -> None:
+    """`run` is the run's folder on this machine.
+
+    `tell_places` gets the sentence that says where the fetched files are.
+    """
     config, run = run / "config.toml", run.with_name(workspace.run)
     is_ours, stop = workspace.state()
     if is_ours and stop:
@@ -85,7 +95,8 @@ def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callabl
         part = Path(hidden, "part")
         with workspace.pack() as archive:
             links = unpack(archive, part, terminal.progress_bar(host.name, results[run.name]), quota)
-        for taken in [part, *(path for path in part.glob("earlier/*/*") if path.is_dir())]:  # A host that reboots begins a new folder.
+        # A host that reboots begins a new folder.
+        for taken in [part, *(path for path in part.glob("earlier/*/*") if path.is_dir())]:
             _take_over(taken, run.name, config, quota)
         names = (f"{run}-{plain(host.name)}{f'.{number}' if number else ''}" for number in itertools.count())
         folder = part.rename(next(name for name in names if not os.path.lexists(name)))
@@ -103,7 +114,9 @@ def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callabl
     if outside := workspace.outside():
         with workspace.pack_outside() as archive:
             unpack(archive, folder / "outside", terminal.progress_bar(host.name, outside.total()), quota)
-        places.append(f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}")
+        places.append(
+            f"the files that the script has saved in {terminal.some(outside)} are now below {folder / 'outside'}"
+        )
     tell_places("; ".join(places) or f"fetched {terminal.size(results[run.name])} into {folder}")
     warn_of_unknown_files(host, workspace, is_main and not outside and not (folder / "files").exists())
     os.sync()  # The only other copy goes next.
@@ -111,11 +124,15 @@ def fetch_from(host: Host, workspace: Workspace, run: Path, tell_places: Callabl
 
 
 def _take_over(folder: Path, run: str, config: Path, quota: Quota) -> None:
-    """Renames all but the results, since the host deletes its copy. Then it describes the run as this machine has begun it."""
+    """Renames all but the results, since the host deletes its copy.
+
+    Then it describes the run as this machine has begun it.
+    """
     for name in os.listdir(folder):
         if name not in _RESULTS:
             os.rename(folder / name, folder / f"{name}.fetched")
-    with contextlib.suppress(FileNotFoundError):  # The model must come home even if somebody has deleted the run's folder.
+    # The model must come home even if somebody has deleted the run's folder.
+    with contextlib.suppress(FileNotFoundError):
         settings = config.read_bytes()
         quota.take(2, len(settings))
         (folder / "config.toml").write_bytes(settings)
@@ -132,11 +149,20 @@ def _is_complete(run: Path) -> bool:
 
 def warn_of_unknown_files(host: Host, workspace: Workspace, has_none: bool) -> None:
     if moved := workspace.moved():
-        host.say(f"the script has moved or deleted what it saved in {terminal.some(moved)}. A moved model may still be on this host")
+        host.say(
+            f"the script has moved or deleted what it saved in {terminal.some(moved)}. "
+            "A moved model may still be on this host"
+        )
     elif has_none:
-        host.say("the script has left no file in its working folder. If it has written a model elsewhere, that model is still on this host")
+        host.say(
+            "the script has left no file in its working folder. "
+            "If it has written a model elsewhere, that model is still on this host"
+        )
 
 
 def warn_of_left_files(host: Host, places: list[str]) -> None:
     if places:
-        terminal.say(f"keep {host.name}: the script's files have not all come home. They are there in {terminal.some(places, 20)}")
+        terminal.say(
+            f"keep {host.name}: the script's files have not all come home. "
+            f"They are there in {terminal.some(places, 20)}"
+        )

@@ -41,7 +41,9 @@ class Files:
     def __init__(self, root: Path, runs: Path, package: str = "") -> None:
         self.root, self._runs = root.resolve(), runs.resolve()
         if not package and (Path.home().resolve().is_relative_to(self.root) or self.root.parent == Path("/home")):
-            raise InvalidArgument(f"{root} is or holds a home folder", "move the project into a folder of its own", "--on")
+            raise InvalidArgument(
+                f"{root} is or holds a home folder", "move the project into a folder of its own", "--on"
+            )
         self.key = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{self.root}")).hexdigest()[:12]
         self.sizes: dict[str, int] = {}
         self.stamps: dict[str, str] = {}  # As the files were when the run began.
@@ -84,14 +86,22 @@ class Files:
         return rest
 
     def of_package(self) -> list[str]:
-        """Every editable package travels, used or not, so nobody is asked. What git ignores stays, except for the products of a build."""
-        unsure = [name for name in self.sizes if not _BUILT.search(name) and self._rules.check_file(name).include is None]
+        """Every editable package travels, used or not, so nobody is asked.
+
+        What git ignores stays, except for the products of a build.
+        """
+        unsure = [
+            name for name in self.sizes if not _BUILT.search(name) and self._rules.check_file(name).include is None
+        ]
         ignored, failure = self._ignored(unsure)
         if failure:
             terminal.say(f"cannot tell which files of {self.root} git ignores: {failure}")
         left = ignored | {name for name, reason in self._left.items() if reason}
         if left:
-            terminal.say(f"not sent (possible secrets); a line !/NAME in {self.root}/.pacelineignore sends one:\n  {terminal.some(left)}")
+            terminal.say(
+                f"not sent (possible secrets); a line !/NAME in {self.root}/.pacelineignore sends one:\n  "
+                f"{terminal.some(left)}"
+            )
         return [name for name in self.sizes if name not in left]
 
     def confirm(self, hosts: Mapping[str, Iterable[str]], is_allowed: bool) -> None:
@@ -102,17 +112,28 @@ class Files:
             terminal.say(f"not sent ({reason}); a line !/NAME in .pacelineignore sends one:{''.join(lines)}")
         known = [(self._allowed.setdefault(host, {}), self.without(data).sizes) for host, data in hosts.items()]
         ignored, failure = self._ignored([name for listed, sizes in known for name in sizes if name not in listed])
-        growth = max(sum(max(0, size - listed.get(name, 0)) for name, size in sizes.items()) for listed, sizes in known)
+        growth = max(
+            sum(max(0, size - listed.get(name, 0)) for name, size in sizes.items()) for listed, sizes in known
+        )
         if ignored:
-            lines = [f"\n  {terminal.some(part)} ({terminal.size(sum(self.sizes[name] for name in part))})" for part in _by_folder(ignored)]
-            reason = f"cannot tell which files git ignores ({failure}), so these" if failure else "git ignores these files, so they"
+            lines = [
+                f"\n  {terminal.some(part)} ({terminal.size(sum(self.sizes[name] for name in part))})"
+                for part in _by_folder(ignored)
+            ]
+            reason = (
+                f"cannot tell which files git ignores ({failure}), so these"
+                if failure
+                else "git ignores these files, so they"
+            )
             terminal.say(f"{reason} may hold secrets:{''.join(lines)}")
         if (ignored or growth > LARGE_BYTES) and not is_allowed:
             question = f"send {'them, and in all ' if ignored else ''}{terminal.size(growth)} to {', '.join(hosts)}"
             if sys.stdin.isatty():
                 print(f"paceline: {question}? [y/N] ", end="", file=sys.stderr, flush=True)
             if not sys.stdin.isatty() or sys.stdin.readline().strip().lower() not in ("y", "yes"):
-                raise InvalidArgument(f"Paceline needs your consent to {question}", "add --yes, or list files in .pacelineignore", "--on")
+                raise InvalidArgument(
+                    f"Paceline needs your consent to {question}", "add --yes, or list files in .pacelineignore", "--on"
+                )
         for listed, sizes in known:
             listed.update(sizes | dict.fromkeys(self.folders, 0))
         with contextlib.suppress(OSError):  # The next run then asks again.
@@ -123,7 +144,10 @@ class Files:
         return self.stamp_now(name) == self.stamps[name]
 
     def stamp_now(self, name: str) -> str:
-        """Returns nothing for a missing file. A host may choose the name, and must learn nothing about other folders."""
+        """Returns nothing for a missing file.
+
+        A host may choose the name, and must learn nothing about other folders.
+        """
         with contextlib.suppress(OSError):
             return "" if ".." in name.split("/") else _stamp(os.stat(f"{self.root}/{name}"))
         return ""
@@ -134,14 +158,18 @@ class Files:
 
     def advice(self, error: str) -> str:
         """Says what to do if an error names a file that only this machine has."""
-        words = (word.rstrip("~./-") for word in re.findall(r"[\w~./-]+", error))  # A host chooses the text, so nothing may backtrack.
+        # A host chooses the text, so nothing may backtrack.
+        words = (word.rstrip("~./-") for word in re.findall(r"[\w~./-]+", error))
         for word in re.findall(r"""['"](.+?)['"]""", error) + [word for word in words if "." in word or "/" in word]:
             path = os.path.normpath(self.root / os.path.expanduser(word))
             name = os.path.relpath(path, self.root)
             if not os.path.exists(path):
                 continue
             if name.startswith("../"):
-                return f"{word} is outside the working folder. Move it inside and use a relative path, or copy it to that machine"
+                return (
+                    f"{word} is outside the working folder. Move it inside and use a relative path, "
+                    "or copy it to that machine"
+                )
             if left := next((left for left in self._left if Path(name).is_relative_to(left)), None):
                 return f"{name} was not sent. To send it, add the line !/{left} to .pacelineignore"
             if word.startswith(("/", "~")):
@@ -149,7 +177,9 @@ class Files:
         return ""
 
     def _walk(self, folder: str, above: list[str], only: str = "") -> None:
-        """`above` has the real paths of this folder and its parents. pathlib is too slow for a data set of small files."""
+        """`above` has the real paths of this folder and its parents. pathlib is too slow for a data set of small
+        files.
+        """
         for entry in sorted(os.scandir(above[-1]), key=lambda entry: entry.name):
             if only not in ("", entry.name):
                 continue
@@ -165,7 +195,8 @@ class Files:
                 self.folders.append(name)
                 files, folders, left = len(self.sizes), len(self.folders), len(self._left)
                 self._walk(f"{name}/", [*above, real])
-                # A script may need its output folder. But it would try to resume from an empty checkpoint-500 in there.
+                # A script may need its output folder. But it would try to resume from an empty checkpoint-500 in
+                # there.
                 if len(self.sizes) == files and len(self._left) > left:
                     self.folders[folders:] = [below for below in self.folders[folders:] if below in self._inputs]
 
@@ -182,7 +213,9 @@ class Files:
         if rule.include is False and not (parent and self._rules.check_file(f"{parent}/").index == rule.index):
             return None
         own_name = f"_/{entry.name}" if parent else name  # A hidden parent has been allowed already.
-        if _DEFAULTS.match_file(own_name + slash) or (slash and (Path(entry).resolve() == self._runs or _is_environment(Path(entry)))):
+        if _DEFAULTS.match_file(own_name + slash) or (
+            slash and (Path(entry).resolve() == self._runs or _is_environment(Path(entry)))
+        ):
             return ""
         if not slash and entry.stat().st_size < _MAX_KEY_BYTES and _PRIVATE_KEY.search(Path(entry).read_bytes()):
             return "private keys"
@@ -196,15 +229,24 @@ class Files:
         if slash or name in self._inputs or name.endswith(SOURCES):
             return None
         written = entry.stat().st_mtime
-        return "written during an earlier run" if any(begin < written < end for begin, end in self._run_times) else None
+        return (
+            "written during an earlier run" if any(begin < written < end for begin, end in self._run_times) else None
+        )
 
     def _ignored(self, names: Sequence[str]) -> tuple[set[str], str]:
-        """Returns the names that git ignores. If git fails, it returns all names, and the reason. A link counts as its target."""
+        """Returns the names that git ignores.
+
+        If git fails, it returns all names, and the reason. A link counts as its target.
+        """
         targets = {name: self._targets.get(name, name) for name in names}
         inside = {target for target in targets.values() if not target.startswith("../")}
         try:
-            if "GIT_DIR" in os.environ or any(os.path.lexists(folder / ".git") for folder in [self.root, *self.root.parents]):
-                ignored = self._git("check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z"))
+            if "GIT_DIR" in os.environ or any(
+                os.path.lexists(folder / ".git") for folder in [self.root, *self.root.parents]
+            ):
+                ignored = self._git(
+                    "check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z")
+                )
             else:
                 ignored = {name for folder in {".", *self.folders} for name in self._ignored_below(folder, inside)}
         except _UnknownRules as error:
@@ -228,8 +270,11 @@ class Files:
             done = subprocess.run(["git", *words], cwd=self.root, input=listing, capture_output=True, timeout=600)
         except (OSError, subprocess.TimeoutExpired) as error:
             raise _UnknownRules(f"git does not run: {error}") from error
-        if done.returncode != 0 and (words[0], done.returncode) != ("check-ignore", 1):  # That code means that git ignores none of them.
-            raise _UnknownRules(" ".join(os.fsdecode(done.stderr).split()) or f"git has failed with exit code {done.returncode}")
+        # That code means that git ignores none of them.
+        if done.returncode != 0 and (words[0], done.returncode) != ("check-ignore", 1):
+            raise _UnknownRules(
+                " ".join(os.fsdecode(done.stderr).split()) or f"git has failed with exit code {done.returncode}"
+            )
         return {name.removeprefix("./") for name in os.fsdecode(done.stdout).split("\0") if name}
 
 
@@ -248,6 +293,9 @@ def _is_environment(path: Path) -> bool:
 
 
 def _time_of_run(config: Path) -> tuple[float, float]:
-    """No script writes in the first half second. So a copied folder, whose files all have about one time, has no outputs."""
+    """No script writes in the first half second.
+
+    So a copied folder, whose files all have about one time, has no outputs.
+    """
     written = [config, *config.parent.glob("*.json"), *config.parent.glob("*.jsonl")]
     return config.stat().st_mtime + 0.5, max(path.stat().st_mtime for path in written)

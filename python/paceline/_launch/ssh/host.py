@@ -37,7 +37,14 @@ Feed = Callable[[IO[bytes]], object]  # Writes the standard input of a command.
 
 _NAME = re.compile(r"(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::(\d+))?")
 _OPTIONS = ["BatchMode=yes", "ConnectTimeout=15", "ServerAliveInterval=5", "ServerAliveCountMax=3"]
-_OPTIONS += ["ControlPersist=no", "ClearAllForwardings=yes", "ForwardAgent=no", "ForwardX11=no", "RemoteCommand=none", "RequestTTY=no"]
+_OPTIONS += [
+    "ControlPersist=no",
+    "ClearAllForwardings=yes",
+    "ForwardAgent=no",
+    "ForwardX11=no",
+    "RemoteCommand=none",
+    "RequestTTY=no",
+]
 # The answers to a jump host count as time to connect, and the wait for a second factor counts as silence.
 _ASKING_OPTIONS = ["BatchMode=no", "ConnectTimeout=300", "ServerAliveCountMax=12"]
 _SHELL = """exec bash --norc -ec 'IFS= read -r -d "" script; eval "$script"'"""
@@ -45,14 +52,21 @@ _MAX_ANSWER_BYTES = 1 << 28
 _MAX_ANSWER_ENTRIES = 4 * 10**6  # Each line or name of a list becomes an object in memory.
 _CHUNK_BYTES = 1 << 16
 
-_PROXY = "`{ssh} bash --version` must work. If that is a provider's proxy, name the machine's direct address and TCP port"
+_PROXY = (
+    "`{ssh} bash --version` must work. If that is a provider's proxy, name the machine's direct address and TCP port"
+)
 UNKNOWN_NAME = "Could not resolve"  # A laptop without a network gets this too.
 _REFUSALS = {
     UNKNOWN_NAME: "check the name, or add it to ~/.ssh/config",
     "Host key verification failed": "type `{ssh}` once, and check the key that it shows",
-    r"Permission denied \(\D|Too many authentication": "use ssh-copy-id or ssh-add, or keep `{ssh}` open with ControlMaster",
-    "Session open refused": "Paceline needs three sessions at once, so raise MaxSessions in its sshd_config, or use `paceline join`",
-    "listen port 0": "set AllowTcpForwarding in its sshd_config, or let it reach the run's port",  # Another port may just be busy.
+    r"Permission denied \(\D|Too many authentication": (
+        "use ssh-copy-id or ssh-add, or keep `{ssh}` open with ControlMaster"
+    ),
+    "Session open refused": (
+        "Paceline needs three sessions at once, so raise MaxSessions in its sshd_config, or use `paceline join`"
+    ),
+    # Another port may just be busy.
+    "listen port 0": "set AllowTcpForwarding in its sshd_config, or let it reach the run's port",
 }
 
 
@@ -73,7 +87,9 @@ class Host:
 
     def __init__(self, name: str, scratch: Path, settings: Settings | None = None) -> None:
         if not (parts := _NAME.fullmatch(name)):
-            raise InvalidArgument(f"'{name}' is no [USER@]HOST[:PORT]", "write for example gpubox,me@203.0.113.5:40022", "--on")
+            raise InvalidArgument(
+                f"'{name}' is no [USER@]HOST[:PORT]", "write for example gpubox,me@203.0.113.5:40022", "--on"
+            )
         if not shutil.which("ssh"):
             raise InvalidArgument("there is no ssh in PATH", "install OpenSSH's client", "--on")
         self.name, self._scratch = name, scratch
@@ -98,7 +114,12 @@ class Host:
         if self.log_file:
             with contextlib.suppress(OSError):
                 with self.log_file.open("a", errors="replace") as file:
-                    print(time.strftime("%H:%M:%S"), f"{self.name}:", *terminal.without_escapes(text).splitlines(), file=file)
+                    print(
+                        time.strftime("%H:%M:%S"),
+                        f"{self.name}:",
+                        *terminal.without_escapes(text).splitlines(),
+                        file=file,
+                    )
                 return
         self.say(text)
 
@@ -114,7 +135,9 @@ class Host:
 
     def connect(self, asks: bool = False) -> None:
         def beat(stream: IO[bytes]) -> None:
-            stream.write(self._request(scripts.HOLD, [self.settings.cache, "borrowed" if self._is_borrowed else "own"]))
+            stream.write(
+                self._request(scripts.HOLD, [self.settings.cache, "borrowed" if self._is_borrowed else "own"])
+            )
             while stream.write(b"\n"):
                 stream.flush()
                 time.sleep(2)  # Interval of the heartbeat that hold.sh reads.
@@ -127,7 +150,10 @@ class Host:
         self._master, wait = self._start([*words, _SHELL], beat, keeps_terminal=asks)
         output = self._master.stdout
         assert output
-        with _deadline(self._master.kill, 300 if asks else 60), terminal.lend(self._master.pid) if asks else contextlib.nullcontext():
+        with (
+            _deadline(self._master.kill, 300 if asks else 60),
+            terminal.lend(self._master.pid) if asks else contextlib.nullcontext(),
+        ):
             printed, has_shell = _skip_login(output)
             answer = [fsdecode(output.readline(_CHUNK_BYTES)).rstrip("\n") for _ in range(5)]
             if not answer[0]:
@@ -136,7 +162,9 @@ class Host:
                 try:
                     errors = wait()
                 except HostError as error:
-                    if has_shell or (isinstance(error, Unreachable) and not printed and "exec request failed" not in str(error)):
+                    if has_shell or (
+                        isinstance(error, Unreachable) and not printed and "exec request failed" not in str(error)
+                    ):
                         raise
                     errors = str(error)
                 text = " ".join(f"{printed} {errors}".split())[-500:]
@@ -175,13 +203,20 @@ class Host:
         with self.stream(script, *args, feed=lambda stream: stream.write(input), seconds=seconds) as output:
             answer = output.read(_MAX_ANSWER_BYTES)
             if len(answer) == _MAX_ANSWER_BYTES or answer.count(b"\0") + answer.count(b"\n") > _MAX_ANSWER_ENTRIES:
-                raise HostError("its answer is too long; if the folder has millions of files, put them there and name them in its `data`")
+                raise HostError(
+                    "its answer is too long; if the folder has millions of files, "
+                    "put them there and name them in its `data`"
+                )
             return fsdecode(answer)
 
     @contextlib.contextmanager
-    def stream(self, script: str, *args: str, feed: Feed = lambda _: None, seconds: float = threading.TIMEOUT_MAX) -> Iterator[IO[bytes]]:
+    def stream(
+        self, script: str, *args: str, feed: Feed = lambda _: None, seconds: float = threading.TIMEOUT_MAX
+    ) -> Iterator[IO[bytes]]:
         """Like `run`, for much input or output. By default the script may last as long as the connection."""
-        with self._output([*self._shared(), _SHELL], lambda to: (to.write(self._request(script, args)), feed(to)), seconds) as output:
+        with self._output(
+            [*self._shared(), _SHELL], lambda to: (to.write(self._request(script, args)), feed(to)), seconds
+        ) as output:
             _skip_login(output)
             yield output
 
@@ -208,7 +243,17 @@ class Host:
                 return
         self.run('mkdir -p "$1"', to)
         *ssh, target = self._shared()
-        words = ["rsync", "-ptLIs0", "--chmod=Du+w", "--partial", "--files-from=-", "--info=progress2", "--no-h", "-e", shlex.join(ssh)]
+        words = [
+            "rsync",
+            "-ptLIs0",
+            "--chmod=Du+w",
+            "--partial",
+            "--files-from=-",
+            "--info=progress2",
+            "--no-h",
+            "-e",
+            shlex.join(ssh),
+        ]
         words += [f"{folder.absolute()}/", f"{'host' if ':' in target else target}:{to}/"]
         listing = b"".join(fsencode(f"./{name}\0") for name in names)  # A leading # would begin a comment.
         with self._output(words, lambda stream: stream.write(listing), threading.TIMEOUT_MAX) as output:
@@ -255,8 +300,13 @@ class Host:
                 yield process.stdout
             wait()
 
-    def _start(self, words: list[str], feed: Feed, keeps_terminal: bool = False) -> tuple[subprocess.Popen[bytes], Callable[[], str]]:
-        """Also returns a function that awaits the end, and raises the error. Ctrl+C spares the process, because a run needs it to save."""
+    def _start(
+        self, words: list[str], feed: Feed, keeps_terminal: bool = False
+    ) -> tuple[subprocess.Popen[bytes], Callable[[], str]]:
+        """Also returns a function that awaits the end, and raises the error.
+
+        Ctrl+C spares the process, because a run needs it to save.
+        """
         pipe = subprocess.PIPE
         group: dict[str, Any] = {"preexec_fn": os.setpgrp} if keeps_terminal else {"start_new_session": True}
         process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._scratch, **group)
@@ -294,8 +344,11 @@ class Host:
 
     def _explain(self, code: int, text: str) -> HostError:
         if re.search("No space left|quota exceeded|Wrote only", text):
-            return HostError(f"its disk is full; make room for {self.cache or '~/.cache'}, or name another cache in --on hosts.toml")
-        if code != 255 and (self.is_connected() or (code > 0 and not self.cache)):  # The first login may fail too, as without bash.
+            return HostError(
+                f"its disk is full; make room for {self.cache or '~/.cache'}, or name another cache in --on hosts.toml"
+            )
+        # The first login may fail too, as without bash.
+        if code != 255 and (self.is_connected() or (code > 0 and not self.cache)):
             return HostError(text or f"a command has failed with exit code {code}")
         for pattern, fix in _REFUSALS.items():
             if line := re.search(f".*({pattern}).*", text):
@@ -304,7 +357,10 @@ class Host:
 
 
 def log_in(hosts: Sequence[Host]) -> None:
-    """On a terminal, lets `ssh` ask about new host keys and for passwords. A host that fails here gives its reason on the next try."""
+    """On a terminal, lets `ssh` ask about new host keys and for passwords.
+
+    A host that fails here gives its reason on the next try.
+    """
     if not terminal.belongs_to(os.getpgrp()):
         return
     with futures.ThreadPoolExecutor(len(hosts)) as pool:
@@ -327,7 +383,10 @@ def timestamp(nanoseconds: int) -> str:
 
 def exports(variables: Mapping[str, str]) -> str:
     """Returns lines for bash. A PATH comes before the host's own, which has the tools that our scripts need."""
-    return "".join(f"export {name}={shlex.quote(value)}{':$PATH' if name == 'PATH' else ''}\n" for name, value in variables.items())
+    return "".join(
+        f"export {name}={shlex.quote(value)}{':$PATH' if name == 'PATH' else ''}\n"
+        for name, value in variables.items()
+    )
 
 
 def _control(socket: str, *words: str) -> list[str]:

@@ -1,7 +1,8 @@
 """Finds the package indexes in the user's settings.
 
-A host must not look up a private package: anybody can publish its name in a public index, and the host would then run that code. pip and
-uv do not record the index of a package. So if the settings name any index, each installed package may be private.
+A host must not look up a private package: anybody can publish its name in a public index, and the host would then run
+that code. pip and uv do not record the index of a package. So if the settings name any index, each installed package
+may be private.
 """
 
 from __future__ import annotations
@@ -28,13 +29,19 @@ def normalized(name: str) -> str:
 
 
 def configured() -> set[str]:
-    """Returns the variables and files that name an index or a folder of packages. The addresses may hold passwords, so they stay here."""
+    """Returns the variables and files that name an index or a folder of packages.
+
+    The addresses may hold passwords, so they stay here.
+    """
     variables = [name for name in _VARIABLES if os.environ.get(name, "").strip()]
     return {*variables, *map(str, filter(_pip_file_has_index, _pip_files())), *map(str, _project_files())}
 
 
 def _config_folders() -> list[Path]:
-    folders = [os.environ.get("XDG_CONFIG_HOME") or "~/.config", *(os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(":")]
+    folders = [
+        os.environ.get("XDG_CONFIG_HOME") or "~/.config",
+        *(os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(":"),
+    ]
     return [Path(folder).expanduser() for folder in folders]
 
 
@@ -56,7 +63,10 @@ def _project_files() -> Iterator[Path]:
     folders = [Path.cwd(), *Path.cwd().parents]
     uv_files = [Path(os.environ.get("UV_CONFIG_FILE", ""))]
     if not os.environ.get("UV_NO_CONFIG"):
-        uv_files += [folder / "uv.toml" for folder in [*folders, Path("/etc/uv"), *(folder / "uv" for folder in _config_folders())]]
+        uv_files += [
+            folder / "uv.toml"
+            for folder in [*folders, Path("/etc/uv"), *(folder / "uv" for folder in _config_folders())]
+        ]
     yield from (path for path in uv_files if _table_has_index(_toml(path)))
     for path in (folder / "pyproject.toml" for folder in folders):
         tools = _toml(path).get("tool", {})

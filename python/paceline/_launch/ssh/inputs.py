@@ -15,7 +15,10 @@ from paceline.errors import InvalidArgument
 
 
 class Inputs:
-    """An input inside the working folder is sent with that folder. Any other input gets its own entry in the host's cache."""
+    """An input inside the working folder is sent with that folder.
+
+    Any other input gets its own entry in the host's cache.
+    """
 
     def __init__(self, training: Training) -> None:
         self._training = training
@@ -40,10 +43,15 @@ class Inputs:
         for path, parts in self._outside.items():
             size = sum(part.stat().st_size for part in parts.values())
             if size > LARGE_BYTES and not is_allowed:
-                raise InvalidArgument(f"Paceline needs your consent to send {path} ({terminal.size(size)})", "add --yes", "--on")
+                raise InvalidArgument(
+                    f"Paceline needs your consent to send {path} ({terminal.size(size)})", "add --yes", "--on"
+                )
 
     def send(self, host: Host, environment: Environment, folder: str, passed: Mapping[str, str]) -> list[str]:
-        """Returns the last words of `paceline join` on the host. `folder` is its working folder, and `passed` is from --env."""
+        """Returns the last words of `paceline join` on the host.
+
+        `folder` is its working folder, and `passed` is from --env.
+        """
         places = {name: name for name in self._inside}
         for path, parts in self._outside.items():
             places[path] = f"{environment.place_input(host, parts)}/{Path(path).name}"
@@ -51,7 +59,10 @@ class Inputs:
             program = os.path.join(folder, places[portable(self._training.program[0])])
             script = exports({**passed, **host.settings.env}) + scripts.ENVIRONMENT
             if missing := host.run(script, "list_missing_libraries", folder, program).split():
-                raise HostError(f"the worker program needs {terminal.some(missing)}; install that there, or link the program statically")
+                raise HostError(
+                    f"the worker program needs {terminal.some(missing)}; "
+                    "install that there, or link the program statically"
+                )
         return [f"--workers={self._training.workers}", *self._training.words(places.__getitem__)]
 
 

@@ -56,10 +56,14 @@ def launch(request: Request, scratch: Path) -> int:
     hosts = [Host(name, scratch, settings) for name, settings in read_hosts(request.on).items()]
     names = [host.name for host in hosts]
     if request.min_machines > len(hosts) + 1:
-        raise InvalidArgument(f"the run has only {len(hosts) + 1} machines", "name more with --on, or add --open", "--min-machines")
+        raise InvalidArgument(
+            f"the run has only {len(hosts) + 1} machines", "name more with --on, or add --open", "--min-machines"
+        )
     for name in request.env:
         if not re.fullmatch(VARIABLE, name) or name not in os.environ:
-            raise InvalidArgument(f"cannot pass on {name.partition('=')[0]}", "export the variable, and give only its name", "--env")
+            raise InvalidArgument(
+                f"cannot pass on {name.partition('=')[0]}", "export the variable, and give only its name", "--env"
+            )
     files = Files(Path.cwd(), Path(request.runs))
     if request.on.endswith(".toml"):  # It may hold one host's secrets.
         files = files.without([os.path.relpath(request.on), os.path.relpath(os.path.realpath(request.on))])
@@ -96,11 +100,18 @@ def launch(request: Request, scratch: Path) -> int:
     log_file = folder / "logs/ssh.log"
     for host in hosts:
         host.log_file = log_file
-    terminal.say(f"setting up {terminal.some(names)} (see {log_file}). If this machine fails, `paceline fetch` brings the model home later")
+    terminal.say(
+        f"setting up {terminal.some(names)} (see {log_file}). "
+        "If this machine fails, `paceline fetch` brings the model home later"
+    )
     members = [Member(host, run) for host in hosts]
     needed = max(request.min_machines - 1, int(request.min_machines > 0 and not run.has_own_worker))
     if is_hopeless := _waits_in_vain(first, folder, members, needed):
-        terminal.say("too few machines are left for --min-machines" if request.min_machines > 1 else "no machine is left to train")
+        terminal.say(
+            "too few machines are left for --min-machines"
+            if request.min_machines > 1
+            else "no machine is left to train"
+        )
         first.terminate()
     code = _await_end(first, [] if run.has_own_worker else members)
     terminal.run_process = 0
@@ -133,7 +144,10 @@ def _closing_line(run: str, hosts: dict[str, Remains]) -> str:
 
 
 def token_for_hosts(folder: Path, first: str) -> str:
-    """Returns the newest token. After `remove` or `revoke` it returns the first one, so that a removed host cannot join again."""
+    """Returns the newest token.
+
+    After `remove` or `revoke` it returns the first one, so that a removed host cannot join again.
+    """
     with contextlib.suppress(OSError):
         newest = (folder / "join-token").read_text().partition("\n")[0].partition("/")[2]
         if newest.startswith(first[:_KEPT_LETTERS]):
@@ -143,7 +157,10 @@ def token_for_hosts(folder: Path, first: str) -> str:
 
 def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
     """The run gets this process's signals, and dies with it. It counts a Ctrl+C once if it arrives twice."""
-    defaults = [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", f"--set=cluster.rejoin_timeout={_REJOIN_SECONDS}"]
+    defaults = [
+        f"--set=cluster.minority_timeout={_MINORITY_SECONDS}",
+        f"--set=cluster.rejoin_timeout={_REJOIN_SECONDS}",
+    ]
     if request.training:
         words = ["train", *defaults, *request.options, *request.training.words()]
     else:
@@ -172,7 +189,9 @@ def _waits_in_vain(first: subprocess.Popen[bytes], folder: Path, members: list[M
     while needed > 0 and not _has_ended(first, 0.5):
         are_too_few = sum(not member.never_joins() for member in members) < needed
         with contextlib.suppress(subprocess.TimeoutExpired, ValueError, KeyError):
-            status = subprocess.run([environment.program(), "status", "--json", folder], capture_output=True, timeout=30).stdout
+            status = subprocess.run(
+                [environment.program(), "status", "--json", folder], capture_output=True, timeout=30
+            ).stdout
             if json.loads(status)["phase"] not in ("starting", "waiting"):
                 return False
         if are_too_few:
@@ -181,7 +200,10 @@ def _waits_in_vain(first: subprocess.Popen[bytes], folder: Path, members: list[M
 
 
 def _await_end(first: subprocess.Popen[bytes], members: list[Member]) -> int:
-    """Returns the run's exit code. If the hosts have ended the run while this machine slept, nobody is left to tell its agent."""
+    """Returns the run's exit code.
+
+    If the hosts have ended the run while this machine slept, nobody is left to tell its agent.
+    """
     while not _has_ended(first, 0.2):
         codes = [member.run_code for member in members if member.run_code is not None]
         if codes and not any(member.is_running for member in members) and not _has_ended(first, 3):
@@ -198,13 +220,19 @@ def _ending(folder: Path, code: int) -> Ending:
         last = json.loads(text := (folder / "map.json").read_text())  # docs/reference/json.md describes it.
         has_led, is_main = last["has_ended"] and last["leader"] == last["self"], has_main_worker(text)
         if last["has_ended"]:
-            holders = frozenset(host["name"] for host in last["hosts"] if host["id"] == last["leader"] or is_main_host(last, host))
+            holders = frozenset(
+                host["name"] for host in last["hosts"] if host["id"] == last["leader"] or is_main_host(last, host)
+            )
     is_home = has_led and is_main
-    has_model = (folder / "checkpoints/final.safetensors").exists() or (is_home and (folder / "checkpoints/last.safetensors").exists())
+    has_model = (folder / "checkpoints/final.safetensors").exists() or (
+        is_home and (folder / "checkpoints/last.safetensors").exists()
+    )
     is_failure = 0 < code <= 128  # Above 128, the user has stopped the run with a signal.
     if is_failure and not (is_home and has_model):  # Any host may have the newest model.
         holders = None
-    return Ending(is_home or not is_failure, has_led and has_model, code == 0, None if is_home else folder, is_main, holders)
+    return Ending(
+        is_home or not is_failure, has_led and has_model, code == 0, None if is_home else folder, is_main, holders
+    )
 
 
 def _finish(members: list[Member], ending: Ending, code: int) -> int:

@@ -21,7 +21,10 @@ from paceline._launch.ssh.inputs import Inputs
 from paceline._launch.ssh.output import Output
 from paceline._launch.ssh.workspace import Workspace
 
-_NO_HUB = re.compile(r"n't connect to 'http|n't reach .{1,200}Hub|gated (repo|dataset)|LocalEntryNotFound|RepositoryNotFound|OfflineMode")
+_NO_HUB = re.compile(
+    r"n't connect to 'http|n't reach .{1,200}Hub|gated "
+    r"(repo|dataset)|LocalEntryNotFound|RepositoryNotFound|OfflineMode"
+)
 _MAX_DENIALS = 3  # fail2ban's default bans after five.
 _RETRY_SECONDS = 3
 _REFUSED = "5"  # Exit code.
@@ -53,7 +56,8 @@ class Ending:
     is_complete: bool = False  # A main script on a host may still save or upload.
     fetches_beside: Path | None = None  # The run's folder, if a host has the model or the main script's files.
     has_main_worker: bool = True
-    holders: frozenset[str] | None = None  # Names of the machines with the model and the main script's files. None means unknown.
+    # Names of the machines with the model and the main script's files. None means unknown.
+    holders: frozenset[str] | None = None
 
 
 @dataclasses.dataclass
@@ -77,7 +81,8 @@ class Member:
         self._output = Output(host.name, not run.has_own_worker)
         self.is_running = False  # Whether `paceline join` ran there when the host was last reached.
         self.run_code: int | None = None  # Its exit code, if it has led the run to the end.
-        self.script_code: int | None = None  # The same if it has had the main worker. It is 4 until the files are home.
+        # The same if it has had the main worker. It is 4 until the files are home.
+        self.script_code: int | None = None
         self.unfetched: list[str] = []  # Folders there with files of the main script that are not home yet.
         self.remains = Remains()
         self._has_joined = False
@@ -110,7 +115,10 @@ class Member:
                 self._host.say("was not ready before the run ended; --min-machines waits for it")
         except (HostError, OSError, tarfile.TarError) as error:
             if ending.holders is None or self._host.name[:LONGEST_NAME] in ending.holders:
-                self._host.say(f"{error}. If it still trains, it finishes alone, or saves and ends; `paceline fetch` brings its results")
+                self._host.say(
+                    f"{error}. If it still trains, it finishes alone, or saves and ends; "
+                    "`paceline fetch` brings its results"
+                )
             elif not isinstance(error, Unreachable):
                 self._host.say(f"cannot clean up after the run: {error}")
         finally:
@@ -208,7 +216,8 @@ class Member:
             with workspace.reserve() as is_reserved:
                 is_ours, stop = workspace.state()
                 if is_reserved and not stop:
-                    if not is_ours:  # After a reboot the copy stays, because the user may have edited the script meanwhile.
+                    # After a reboot the copy stays, because the user may have edited the script meanwhile.
+                    if not is_ours:
                         workspace.update(self._run.files)
                     return self._join(workspace)
             if stop != said:
@@ -232,22 +241,34 @@ class Member:
             time.sleep(0.1)  # The threads of the other hosts are still probing their routes.
         listens = set(run.routes.values()) - {"down"} == {"direct"}
         if listens and not self._direct:
-            raise HostError("it needs a tunnel, and the others have begun with direct links; stop the run, and add --resume latest")
+            raise HostError(
+                "it needs a tunnel, and the others have begun with direct links; stop the run, and add --resume latest"
+            )
         address = self._direct or f"127.0.0.1:{self._port}"
         free_gpus, choice = ({}, "") if run.inputs else probes.choose_gpus(self._host, run.variables)
         if free_gpus:
             self._host.say(f"takes {choice}")
-        variables = {"PYTHONUNBUFFERED": "1"} | run.variables | self._host.settings.env | free_gpus | {"PACELINE_NAME": self._host.name}
+        variables = (
+            {"PYTHONUNBUFFERED": "1"}
+            | run.variables
+            | self._host.settings.env
+            | free_gpus
+            | {"PACELINE_NAME": self._host.name}
+        )
         script = [*words, *self._host.settings.arguments]
         with self._starting:
             if run.over.is_set():
                 raise HostError("the run has ended")
             if not listens and not run.has_own_worker and len(run.routes) > 1:
-                self._host.say("reaches the other hosts only through this machine, so the run stops while this machine sleeps")
+                self._host.say(
+                    "reaches the other hosts only through this machine, so the run stops while this machine sleeps"
+                )
             self._host.log(f"starts, {'with a direct link' if self._direct else 'through the SSH tunnel'}")
             self._token, self._output = run.token(), Output(self._host.name, not run.has_own_worker)
             self._has_joined, self.is_running, self._has_failed = True, True, False
-            workspace.join(paceline, script if listens else ["--no-listen", *script], f"{address}/{self._token}", variables)
+            workspace.join(
+                paceline, script if listens else ["--no-listen", *script], f"{address}/{self._token}", variables
+            )
 
     def _report_end(self, workspace: Workspace) -> None:
         code, last_line, log = workspace.outcome()
@@ -256,7 +277,9 @@ class Member:
         is_shown = not self._run.has_own_worker and workspace.has_main_worker()
         if is_shown:  # The host may vanish before `finish`.
             self._expect_files(workspace)
-        if code in ("0", "130", "143") or (re.search("the run has failed|stopped while|the run is ending", last_line) and not is_shown):
+        if code in ("0", "130", "143") or (
+            re.search("the run has failed|stopped while|the run is ending", last_line) and not is_shown
+        ):
             return  # The first machine tells its own end.
         if is_shown and "Traceback" not in log and "the run has failed" in last_line:
             return
@@ -265,11 +288,16 @@ class Member:
         error = text.rpartition("\n")[2].replace(f"{workspace.folder}/", "").replace(f"{workspace.path}/", "../")
         text, advice = error if is_shown else text, ""
         if tracebacks and _NO_HUB.search("".join(tracebacks[-2:])):
-            text = f"it cannot download from Hugging Face. Load each model and data set once here, and add --hf-cache NAME\n{error}"
+            text = (
+                "it cannot download from Hugging Face. Load each model and data set once here, "
+                f"and add --hf-cache NAME\n{error}"
+            )
         elif re.search(r"(?i)not ?found|no such|no file|not exist|n't find|unable to find", error):
             files = self._run.files
             advice = files.advice(error) or files.advice(error.replace(os.path.join(self._host.home, ""), "~/"))
-        terminal.say(f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip())
+        terminal.say(
+            f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip()
+        )
         self._has_failed = True
 
     def _expect_files(self, workspace: Workspace) -> None:
@@ -299,7 +327,9 @@ class Member:
         workspace.await_end(ending.must_end)
         is_ours, stop = workspace.state()
         if is_ours and stop:
-            self._host.say(f"goes on without this machine. `{stop}` ends that, and `paceline fetch` brings its results")
+            self._host.say(
+                f"goes on without this machine. `{stop}` ends that, and `paceline fetch` brings its results"
+            )
             return
         if is_ours:
             self._follow(workspace)

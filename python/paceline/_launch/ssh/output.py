@@ -72,7 +72,8 @@ class Lines:
         if len(self._rest) > _MAX_LINE_LETTERS:
             self._write(self._rest)
             self._rest = ""
-        elif self._rest.startswith("\r") and self._rest.strip():  # A progress bar appears at once, and its next write covers it.
+        elif self._rest.startswith("\r") and self._rest.strip():
+            # A progress bar appears at once, and its next write covers it.
             self._write(self._rest)
 
     def close(self) -> None:
@@ -91,7 +92,10 @@ class Lines:
 
 
 def _has_own_destination() -> bool:
-    """Says whether standard output goes to a file or a pipe without Paceline's messages. A program may then parse it."""
+    """Says whether standard output goes to a file or a pipe without Paceline's messages.
+
+    A program may then parse it.
+    """
     with contextlib.suppress(OSError):
         return not os.isatty(1) and not os.path.sameopenfile(1, 2)
     return True

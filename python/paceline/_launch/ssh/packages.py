@@ -1,7 +1,7 @@
 """Lists what this machine's Python has installed or cached, in the form in which it goes to another machine.
 
-A package from a public index travels as its name and version. Any other package travels as its installed files. So a host
-needs no git, no compiler and no credentials, and it never sees the address from which a package came.
+A package from a public index travels as its name and version. Any other package travels as its installed files. So a
+host needs no git, no compiler and no credentials, and it never sees the address from which a package came.
 """
 
 from __future__ import annotations
@@ -26,8 +26,11 @@ Files = dict[str, Path | bytes]  # The content of a folder for PYTHONPATH, by re
 # These packages have one build for each kind of hardware.
 _TORCH = {"torch", "torchvision", "torchaudio", "torchcodec", "torchao", "xformers"}
 # The host's build of PyTorch brings its own choice of these packages.
-_GPU_LIBRARY = re.compile(r"nvidia-(cu|nv|nccl).*|cuda-(toolkit|bindings)|(pytorch-)?triton(-rocm|-xpu)?|rocm(-sdk.*)?")
-HF_VARIABLES = {"hub": "HF_HUB_CACHE", "datasets": "HF_DATASETS_CACHE"}  # Without a network, `datasets` reads only its own cache.
+_GPU_LIBRARY = re.compile(
+    r"nvidia-(cu|nv|nccl).*|cuda-(toolkit|bindings)|(pytorch-)?triton(-rocm|-xpu)?|rocm(-sdk.*)?"
+)
+# Without a network, `datasets` reads only its own cache.
+HF_VARIABLES = {"hub": "HF_HUB_CACHE", "datasets": "HF_DATASETS_CACHE"}
 
 
 class Packages:
@@ -36,7 +39,8 @@ class Packages:
     def __init__(self) -> None:
         self.pins: list[str] = []  # Lines of "KIND NAME==VERSION". KIND is torch, index or system.
         self.files: Files = {}
-        self.private: Files = {}  # Packages that may be private. They may be large, and need not travel again after each edit.
+        # Packages that may be private. They may be large, and need not travel again after each edit.
+        self.private: Files = {}
         self.paths: list[Path] = []  # Folders inside the working folder that hold editable packages.
         found: dict[str, importlib.metadata.Distribution] = {}
         for package in importlib.metadata.distributions():
@@ -51,18 +55,24 @@ class Packages:
             self._add(name, package)
         settings = indexes.configured()
         if settings and self._from_index:
-            terminal.say(f"your packages are sent as files, because they may be private ones from the index in {terminal.some(settings)}")
+            terminal.say(
+                "your packages are sent as files, because they may be private ones from the index in "
+                f"{terminal.some(settings)}"
+            )
         for name in self._from_index:
             if settings:
                 self.private |= _installed_files(found[name])
             else:
                 self.pins.append(f"index {name}=={found[name].version}")
-        extensions = {name: _compiled_modules(map(str, own.files or [])) for name, own in found.items() if _needs_torch(own)}
+        extensions = {
+            name: _compiled_modules(map(str, own.files or [])) for name, own in found.items() if _needs_torch(own)
+        }
         copied = _compiled_modules(self.files | self.private)
         # Modules that may not load on a host, because they were compiled for one PyTorch or for this machine.
         self.compiled = sorted(copied.union(*extensions.values()))
         is_bound = copied or any(modules for name, modules in extensions.items() if name not in _TORCH)
-        self.torch_build = _cuda_build(found["torch"]) if is_bound and "torch" in found else ""  # Empty if any build will do.
+        # Empty if any build will do.
+        self.torch_build = _cuda_build(found["torch"]) if is_bound and "torch" in found else ""
 
     def _add(self, name: str, package: importlib.metadata.Distribution) -> None:
         origin = package.read_text("direct_url.json")
@@ -81,14 +91,21 @@ class Packages:
     def _add_sources(self, name: str, package: importlib.metadata.Distribution, project: Path) -> None:
         modules = (package.read_text("top_level.txt") or "").split()
         if not modules:  # Only setuptools writes that file.
-            roots = [line for file in package.files or [] if file.suffix == ".pth" for line in file.read_text().splitlines()]
-            modules = [name.replace("-", "_"), *(module.name for module in pkgutil.iter_modules(roots) if module.ispkg)]
+            roots = [
+                line for file in package.files or [] if file.suffix == ".pth" for line in file.read_text().splitlines()
+            ]
+            modules = [
+                name.replace("-", "_"),
+                *(module.name for module in pkgutil.iter_modules(roots) if module.ispkg),
+            ]
         for spec in filter(None, map(importlib.util.find_spec, modules)):
             for source in filter(Path.exists, map(Path, spec.submodule_search_locations or [str(spec.origin)])):
                 if source.parent.resolve().is_relative_to(Path.cwd()) and source.stem == spec.name:
                     self.paths.append(source.parent.resolve())
                 else:
-                    self.files |= _without_secrets(source.resolve(), spec.name if source.is_dir() else source.name, project)
+                    self.files |= _without_secrets(
+                        source.resolve(), spec.name if source.is_dir() else source.name, project
+                    )
 
 
 def paceline() -> Files:
@@ -96,7 +113,11 @@ def paceline() -> Files:
     package = Path(__file__).parents[2]
     programs = [Path(program()), Path(f"{program()}-eigen-worker")]
     files: Files = {f"paceline/bin/{path.name}": path for path in programs if path.exists()}
-    for folder in [package, *package.parent.glob("paceline.libs"), *package.parent.glob("paceline-*.dist-info/licenses")]:
+    for folder in [
+        package,
+        *package.parent.glob("paceline.libs"),
+        *package.parent.glob("paceline-*.dist-info/licenses"),
+    ]:
         files |= {str(path.relative_to(folder.parent)): path for path in folder.rglob("*") if path.is_file()}
     return {name: path for name, path in files.items() if "/." not in name and "/__pycache__/" not in name}
 
@@ -104,13 +125,19 @@ def paceline() -> Files:
 def from_hugging_face(name: str) -> dict[str, dict[str, Path]]:
     """Returns the cached files of a model or data set, by folder, such as hub/models--gpt2."""
     home = os.environ.get("HF_HOME") or f"{os.environ.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
-    hub, datasets = (Path(os.environ.get(variable) or f"{home}/{cache}").expanduser() for cache, variable in HF_VARIABLES.items())
+    hub, datasets = (
+        Path(os.environ.get(variable) or f"{home}/{cache}").expanduser() for cache, variable in HF_VARIABLES.items()
+    )
     repositories = [f"{kind}--{name.replace('/', '--')}" for kind in ("models", "datasets")]
     folders = {f"hub/{folder}": hub / folder for folder in repositories if (hub / folder / "snapshots").is_dir()}
     key = re.sub("[_/]", "", name).lower()  # `datasets` keeps me/TinyStories in me___tiny_stories.
-    folders |= {f"datasets/{path.name}": path for path in datasets.glob("*") if path.name.replace("_", "").lower() == key}
+    folders |= {
+        f"datasets/{path.name}": path for path in datasets.glob("*") if path.name.replace("_", "").lower() == key
+    }
     if not folders:
-        raise InvalidArgument(f"{name} is not in {hub}", "load it once on this machine, and name it as the script does", "--hf-cache")
+        raise InvalidArgument(
+            f"{name} is not in {hub}", "load it once on this machine, and name it as the script does", "--hf-cache"
+        )
     return {folder: _cached_files(path) for folder, path in folders.items()}
 
 

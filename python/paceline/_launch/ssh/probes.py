@@ -12,7 +12,10 @@ from paceline._launch.ssh.host import Host, HostError
 
 
 def choose_gpus(host: Host, variables: Mapping[str, str]) -> tuple[dict[str, str], str]:
-    """Returns the variables that hide the GPUs of other users, and the choice in words. `variables` are those of --env."""
+    """Returns the variables that hide the GPUs of other users, and the choice in words.
+
+    `variables` are those of --env.
+    """
     lines = host.run(scripts.PROBES, "list_gpus").splitlines()[:1000]
     gpus = [gpu for line in lines if (gpu := re.fullmatch(r"(\d{1,4}), ([\w-]+), (.{1,80})", line))]
     names = {gpu[1]: gpu[3] for gpu in gpus}
@@ -49,7 +52,10 @@ def find_direct_address(host: Host, addresses: Sequence[str]) -> str | None:
 
 
 def _arrives_here(host: Host, ip: str, port: str) -> bool:
-    """In the host's network, a private address may be another machine's. So our kernel must list the host's connection too."""
+    """In the host's network, a private address may be another machine's.
+
+    So our kernel must list the host's connection too.
+    """
     with host.holding(scripts.PROBES, "dial", ip, port) as line:
         ports = re.search(r":(\w{4}) \w+:(\w{4}) ", line)
         tables = "".join(path.read_text() for path in Path("/proc/net").glob("tcp*"))

@@ -26,10 +26,16 @@ def without_escapes(text: str) -> str:
 
 
 def write(descriptor: int, text: str, clear: str = "") -> None:
-    """Drops escape sequences. On a terminal the text takes the run's stream, because the run draws its live block below that stream."""
+    """Drops escape sequences.
+
+    On a terminal the text takes the run's stream, because the run draws its live block below that stream.
+    """
     text = without_escapes(text)
     if run_process and os.isatty(descriptor):
-        with contextlib.suppress(OSError), open(os.open(f"/proc/{run_process}/fd/{descriptor}", os.O_WRONLY | os.O_NOCTTY), "w") as stream:
+        with (
+            contextlib.suppress(OSError),
+            open(os.open(f"/proc/{run_process}/fd/{descriptor}", os.O_WRONLY | os.O_NOCTTY), "w") as stream,
+        ):
             stream.write(clear + text)
             return
     with contextlib.suppress(OSError, UnicodeError):
@@ -67,7 +73,10 @@ def some(names: Iterable[str], most: int = 5) -> str:
 
 
 def progress_bar(label: str, total: int) -> Callable[[int], None]:
-    """Returns a function that takes the bytes so far. Several machines and the script share the terminal, so it prints whole lines."""
+    """Returns a function that takes the bytes so far.
+
+    Several machines and the script share the terminal, so it prints whole lines.
+    """
     shown, due = 0, time.monotonic() + 2
 
     def show(done: int) -> None:

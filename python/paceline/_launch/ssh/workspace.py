@@ -48,7 +48,10 @@ class Workspace:
         self.folder = f"{self.path}/work"
 
     def state(self) -> tuple[bool, str]:
-        """Returns whether this run has begun in the copy. If any run trains there, it also returns the command that ends it."""
+        """Returns whether this run has begun in the copy.
+
+        If any run trains there, it also returns the command that ends it.
+        """
         answer = self._call("print_state")
         busy = re.search(r"busy ?(\d*)", answer)
         return "ours" in answer, f"{self._host.login} kill {busy[1]}" if busy else ""
@@ -60,7 +63,9 @@ class Workspace:
             yield answer == "yes\n"
 
     def update(self, files: Files) -> None:
-        """Makes the copy equal to the working folder, except for ignored files and those that somebody else has put there."""
+        """Makes the copy equal to the working folder, except for ignored files and those that somebody else has put
+        there.
+        """
         files = files.without(self._host.settings.data)
         self._name_downloads(self.keep_downloads(files))
         there = self._drop_outdated_downloads(files, _by_name(self._call("begin_update")))
@@ -73,7 +78,8 @@ class Workspace:
         if changed:
             size = terminal.size(sum(files.sizes[name] for name in changed))
             self._host.log(f"sending {terminal.some(changed, 3)} ({size}) to the cache in {self._host.cache}")
-            self._send(files, [name for name in changed if name.endswith(SOURCES)])  # The user may edit them while the data travels.
+            # The user may edit them while the data travels.
+            self._send(files, [name for name in changed if name.endswith(SOURCES)])
             self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
     def keep_downloads(self, files: Files | None = None) -> dict[str, int]:
@@ -83,7 +89,10 @@ class Workspace:
         """
         run, listing, late = (self._call("list_written") + "\0/\0/").split("\0/")[:3]
         written, sent = _by_name(listing), sorted(self._read("sent"))
-        tops = {name: next((folder for folder in _folders_of(name) if not _has_below(sent, folder)), name) for name in written}
+        tops = {
+            name: next((folder for folder in _folders_of(name) if not _has_below(sent, folder)), name)
+            for name in written
+        }
         outputs = {*sent, *(tops.get(name) for name in late.split("\0"))}
         kept = {name: line for name, line in written.items() if tops[name] not in outputs}
         if not kept:
@@ -92,7 +101,8 @@ class Workspace:
         for name, line in kept.items():
             sizes[tops[name]] += _size([line])
         last = Workspace(self._host, "", run, self.path)
-        if small := [name for name in kept if sizes[tops[name]] <= _MAX_COPIED_BYTES]:  # They may be results too, such as settings.
+        # They may be results too, such as settings.
+        if small := [name for name in kept if sizes[tops[name]] <= _MAX_COPIED_BYTES]:
             last._call("copy_to_results", names=small)
         home_stamps = [f"{stamp}\t{line}" for name, line in kept.items() if files and (stamp := files.stamp_now(name))]
         last._call("add_to_kept", names=home_stamps)
@@ -101,7 +111,9 @@ class Workspace:
 
     def _name_downloads(self, sizes: dict[str, int]) -> None:
         if sizes:
-            self._host.say(f"keeps {terminal.some(sizes)} ({terminal.size(sum(sizes.values()))}) in {self.folder} for later runs")
+            self._host.say(
+                f"keeps {terminal.some(sizes)} ({terminal.size(sum(sizes.values()))}) in {self.folder} for later runs"
+            )
 
     def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
         options = ["--page=off", f"--set=run.dir={self.path}/results/{self.run}/runs", "--set=cluster.join_timeout=60"]
@@ -144,7 +156,9 @@ class Workspace:
         return self._host.stream(scripts.WORKSPACE, self.path, self.run, "pack")
 
     def outside(self) -> collections.Counter[str]:
-        """Returns the folders outside the copy into which the main script has saved, each with the bytes of those files."""
+        """Returns the folders outside the copy into which the main script has saved, each with the bytes of those
+        files.
+        """
         sizes: collections.Counter[str] = collections.Counter()
         for name, line in _by_name(self._call("list_outside")).items():
             sizes[os.path.dirname(name)] += _size([line])
@@ -170,19 +184,30 @@ class Workspace:
             self._call("prune_cache")
 
     def _drop_outdated_downloads(self, files: Files, there: Mapping[str, str]) -> dict[str, str]:
-        """A user who deletes or renews a script's cache at home expects a new one on the hosts too. Returns the other files."""
+        """A user who deletes or renews a script's cache at home expects a new one on the hosts too.
+
+        Returns the other files.
+        """
         home_stamps = {line: stamp for stamp, _, line in (entry.partition("\t") for entry in self._read("kept"))}
-        if outdated := {name for name, line in there.items() if line in home_stamps and home_stamps[line] != files.stamp_now(name)}:
-            self._host.say(f"deletes the downloads that have changed or vanished on this machine: {terminal.some(outdated)}")
+        if outdated := {
+            name for name, line in there.items() if line in home_stamps and home_stamps[line] != files.stamp_now(name)
+        }:
+            self._host.say(
+                f"deletes the downloads that have changed or vanished on this machine: {terminal.some(outdated)}"
+            )
             self._call("delete", names=outdated)
-            self._call("write_kept", names=[f"{home_stamps[line]}\t{line}" for line in there.values() if line in home_stamps])
+            self._call(
+                "write_kept", names=[f"{home_stamps[line]}\t{line}" for line in there.values() if line in home_stamps]
+            )
         return {name: line for name, line in there.items() if name not in outdated}
 
     def _make_room(self, files: Files, there: Mapping[str, str], changed: list[str]) -> None:
         sent = set(self._read("sent"))
         if in_the_way := (there.keys() - sent) & {*changed, *files.folders}:
             self._call("move_aside", names=in_the_way)
-            self._host.say(f"moves its own {terminal.some(in_the_way)} to this run's results, to make room for the folder's files")
+            self._host.say(
+                f"moves its own {terminal.some(in_the_way)} to this run's results, to make room for the folder's files"
+            )
         surplus = {name for name in there.keys() - in_the_way - files.sizes.keys() if not files.is_ignored(name)}
         if own := surplus - sent:
             size = terminal.size(_size(there[name] for name in own))

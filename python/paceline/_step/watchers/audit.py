@@ -1,7 +1,7 @@
 """Computes this worker's readings for the run's audits. paceline/lockstep/audit plans and judges them.
 
-An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. A reading is the forward and backward pass
-over one part, or over the whole. The worker sends only a small projection of its gradient.
+An audit checks that the gradients of a batch's parts add up to the gradient of the whole batch. A reading is the
+forward and backward pass over one part, or over the whole. The worker sends only a small projection of its gradient.
 """
 
 from __future__ import annotations
@@ -41,14 +41,20 @@ _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a
 class _Reading:
     """Projects what one window would send in each of its exchanges."""
 
-    def __init__(self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool) -> None:
+    def __init__(
+        self, replica: Replica, gradients: GradientAverager, stash: WeightStash | None, has_all_iterations: bool
+    ) -> None:
         model = self._model = replica.model
         self._gradients, self._has_all_iterations = gradients, has_all_iterations
         self.stash = stash
         self.result = Projection()
         self._precision = rounding.TF32 if model.accelerators() else rounding.precision_of_cpu()
-        self._buffers = [*(stash.buffers if stash else map(torch.clone, model.buffers())), *map(torch.clone, self._counters())]
-        self._earlier: torch.Tensor | None = None  # Projection of the gradients before the open entry's first backward pass.
+        self._buffers = [
+            *(stash.buffers if stash else map(torch.clone, model.buffers())),
+            *map(torch.clone, self._counters()),
+        ]
+        # Projection of the gradients before the open entry's first backward pass.
+        self._earlier: torch.Tensor | None = None
         self._closed = 0  # Entries that are final.
         self.is_updating = False
         self._note_types(weight.dtype for module in model.modules for weight in module.parameters())
@@ -66,7 +72,10 @@ class _Reading:
             self.stash.swap_out()
 
     def before_update(self) -> None:
-        """The step exchanges what is left, also gradients that were set by hand. But the optimizer's closure may still add to them."""
+        """The step exchanges what is left, also gradients that were set by hand.
+
+        But the optimizer's closure may still add to them.
+        """
         if self._earlier is not None or not self._gradients.backward_passes:
             self._record(1.0 if self._gradients.backward_passes else self._gradients.factor)
         if self.stash:
@@ -100,18 +109,29 @@ class _Reading:
 
     def _counters(self) -> list[torch.Tensor]:
         """No exchange averages integer buffers, so a part must change them as the whole batch does."""
-        return [buffer for buffer in self._model.all_buffers().values() if not buffer.is_floating_point() and self._has_all_iterations]
+        return [
+            buffer
+            for buffer in self._model.all_buffers().values()
+            if not buffer.is_floating_point() and self._has_all_iterations
+        ]
 
 
 class Auditor(Watcher):
     """Answers the task of each window that has one: a reading with a `Projection`, and a calibration with its time.
 
-    A reading runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws have fixed values, and its
-    batch norms treat each sample by itself. In a script's own loop, it has the weights with which the audit began.
+    A reading runs the loop's body without compiling or tuning, so that its size costs no time. Its random draws have
+    fixed values, and its batch norms treat each sample by itself. In a script's own loop, it has the weights with
+    which the audit began.
     """
 
     def __init__(
-        self, setup: Setup, backend: Backend, replica: Replica, gradients: GradientAverager, cursor: Cursor, noise: NoiseWatch
+        self,
+        setup: Setup,
+        backend: Backend,
+        replica: Replica,
+        gradients: GradientAverager,
+        cursor: Cursor,
+        noise: NoiseWatch,
     ) -> None:
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._cursor, self._noise = cursor, noise
@@ -142,7 +162,8 @@ class Auditor(Watcher):
                 return call_alike(stream.read, one.indices)
             assert self._setup.loader is not None
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
-            read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read  # A real step has read ahead.
+            # A real step has read ahead.
+            read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read
             return read(one.indices, iter(()))
 
     def begin_window(self, step: Step) -> None:
@@ -172,7 +193,9 @@ class Auditor(Watcher):
             if stash := reading.stash:
                 stack.enter_context(stash.in_forward_passes(round(self._setup.division.samples_of(one))))
             if window.task and window.task.dither:  # What the script computes from the true weights must stay exact.
-                stack.enter_context(rounding.Dither(window.task.dither, lambda: stash is not None and not stash.is_in_model))
+                stack.enter_context(
+                    rounding.Dither(window.task.dither, lambda: stash is not None and not stash.is_in_model)
+                )
 
     def before_backward(self, roots: Sequence[Any]) -> None:
         if self._reading:
@@ -214,7 +237,9 @@ class Auditor(Watcher):
             self._stash.rewind()
         if window.traits.measures:
             if window.kind is not Kind.CALIBRATION:
-                self._reading = _Reading(self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations)
+                self._reading = _Reading(
+                    self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations
+                )
                 self._gradients.on_backward = self._reading.after_backward
             self._began = self._script_seconds()
 
@@ -260,7 +285,9 @@ class Auditor(Watcher):
             if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
                 self._noise.note_batch_norm(inputs, one)
                 # Each sample's own statistics keep the scale of the activations.
-                return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(inputs)
+                return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(
+                    inputs
+                )
             return usual(inputs, weight, bias, *args)
 
         with contextlib.ExitStack() as stack:
@@ -273,18 +300,26 @@ class Auditor(Watcher):
                 self._noise.report_draws()
             if one.weight:  # The generators' next outputs reveal how many random numbers the script has drawn.
                 result.draws = mix_seed(
-                    random.getrandbits(32), int(numpy.random.randint(2**31)), int(torch.randint(2**31, (), device="cpu"))
+                    random.getrandbits(32),
+                    int(numpy.random.randint(2**31)),
+                    int(torch.randint(2**31, (), device="cpu")),
                 )
 
 
 @contextlib.contextmanager
 def keeping_counters(owners: Iterable[object]) -> Iterator[None]:
-    """Puts back the attributes that are plain numbers. A module may count its calls, and alone it would have had no dry run."""
+    """Puts back the attributes that are plain numbers.
+
+    A module may count its calls, and alone it would have had no dry run.
+    """
     before = [(owner, dict(vars(owner))) for owner in owners]
     yield
     for owner, attributes in before:
         for name in vars(owner):
-            if type(value := attributes[name] if name in attributes else getattr(type(owner), name, None)) in (int, float):
+            if type(value := attributes[name] if name in attributes else getattr(type(owner), name, None)) in (
+                int,
+                float,
+            ):
                 vars(owner)[name] = value
 
 

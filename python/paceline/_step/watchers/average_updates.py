@@ -1,6 +1,7 @@
 """Keeps averaged weights (EMA) at the run's step under a policy, where each worker's loop runs only some of the steps.
 
-An average with a decay of 0.99 covers about 100 updates. If it missed every third step, it would cover 150 steps of the run.
+An average with a decay of 0.99 covers about 100 updates. If it missed every third step, it would cover 150 steps of
+the run.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ _MIN_UPDATES = 2  # Steps in a row with an update, after which an average follow
 
 
 class _Updates:
-    """Repeats the script's `update_parameters` for the steps of other workers, as long as the script calls it in each of its own.
+    """Repeats the script's `update_parameters` for the steps of other workers, as long as the script calls it in each
+    of its own.
 
-    A repeat has the newest weights, and not those of its step. An average that the script updates between epochs stays as it is.
+    A repeat has the newest weights, and not those of its step. An average that the script updates between epochs stays
+    as it is.
     """
 
     def __init__(self, average: AveragedModel, open_step: Callable[[], Step | None]) -> None:
@@ -35,7 +38,9 @@ class _Updates:
         self._is_updated = False  # Whether the open step has had such a call.
         self._updated_steps = 0
         self._missed = 0
-        self.release = _patches.AVERAGE.override(average, "update_parameters", lambda _, *args, **kwargs: self._on_update(*args, **kwargs))
+        self.release = _patches.AVERAGE.override(
+            average, "update_parameters", lambda _, *args, **kwargs: self._on_update(*args, **kwargs)
+        )
 
     def catch_up(self, steps: int) -> None:
         """Other workers have made these steps."""
@@ -91,9 +96,19 @@ class AverageUpdates(Watcher):
     def end_loop(self) -> None:
         self._catch_up()
         follows_all = sum(not updates.has_gaps for updates in self._followed) == len(self._averages.registered)
-        if self._has_missed_steps and self._setup.settings.is_main_now and (self._averages.has_unregistered or not follows_all):
-            text = "averaged weights that the loop updates see only the steps of the main worker, so they lag more than alone"
-            fix = "The run adds the other steps to an AveragedModel that paceline.register_average() has got, if each step updates it"
+        if (
+            self._has_missed_steps
+            and self._setup.settings.is_main_now
+            and (self._averages.has_unregistered or not follows_all)
+        ):
+            text = (
+                "averaged weights that the loop updates see only the steps of the main worker, "
+                "so they lag more than alone"
+            )
+            fix = (
+                "The run adds the other steps to an AveragedModel that paceline.register_average() has got, "
+                "if each step updates it"
+            )
             report_unchecked(self._backend, "averaged_weights", f"{text}. {fix}" if self._setup.has_own_loop else text)
 
     def break_loop(self, step: Step) -> None:

@@ -1,7 +1,8 @@
 """Notices when a worker's loop runs more or fewer iterations than the script would run alone.
 
-For example, a script sets its learning rate from its own `step += 1`. If the run repeats a step, that counter is one too high from then on.
-Paceline cannot see the variable, so it watches for the causes (`Shift`) and for signs that the script depends on them:
+For example, a script sets its learning rate from its own `step += 1`. If the run repeats a step, that counter is one
+too high from then on. Paceline cannot see the variable, so it watches for the causes (`Shift`) and for signs that the
+script depends on them:
 
 - `shifts.py` records the shifts.
 - `dependencies.py` finds parts of the script that a shift does change, such as averaged weights.
@@ -36,7 +37,10 @@ _LIMIT_OF_MICRO_BATCHES = (
 
 
 def _fix() -> str:
-    declare = ", give any averaged weights to paceline.register_average(), and give paceline.prepare() depends_on_iteration_count=False"
+    declare = (
+        ", give any averaged weights to paceline.register_average(), "
+        "and give paceline.prepare() depends_on_iteration_count=False"
+    )
     return "Use paceline.steps() for limits and schedules" + advice.choose(declare, "")
 
 
@@ -54,11 +58,15 @@ class CounterWatch(Watcher):
     These findings take effect at no agreed step, because the workers may notice them at different times.
     """
 
-    def __init__(self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, earlier: CounterWatch | None) -> None:
+    def __init__(
+        self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, earlier: CounterWatch | None
+    ) -> None:
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
-        self._shifts: Shifts = Shifts(setup, cursor, replica.progress.step, earlier._shifts.deviation if earlier else Deviation())
+        self._shifts: Shifts = Shifts(
+            setup, cursor, replica.progress.step, earlier._shifts.deviation if earlier else Deviation()
+        )
         self._dependencies = Dependencies(setup, replica, cursor)
         self._private = PrivateState(setup, replica)
         self._step: Step | None = None
@@ -140,13 +148,16 @@ class CounterWatch(Watcher):
         self._step = None
         self._dependencies.end_loop()
         cause = self._shifts.first_of(Shift.SKIP, *Shift)
-        if cause and not self._setup.settings.policy:  # The search is slow, and under a policy nobody gets its findings.
+        # The search is slow, and under a policy nobody gets its findings.
+        if cause and not self._setup.settings.policy:
             self._check_private_state(cause)
 
     def break_loop(self, step: Step) -> None:
         if step.is_aborted:
             text = "the script has left its loop in a step that the run had to repeat"
-            self._report(Effect.DIFFERENCE, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count")
+            self._report(
+                Effect.DIFFERENCE, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count"
+            )
         if self._cursor.is_in_epoch:
             self.end_loop(left=step)
         elif not self._cursor.is_behind:
@@ -169,10 +180,20 @@ class CounterWatch(Watcher):
             self._report_counted_micro_batches()
 
     def _leave_dummy_window(self) -> None:
-        """The script has sat out an epoch, and now leaves its loop. If the others have not left theirs, the decision may be late."""
+        """The script has sat out an epoch, and now leaves its loop.
+
+        If the others have not left theirs, the decision may be late.
+        """
         setup, progress = self._setup, self._replica.progress
-        if setup.has_own_loop and setup.settings.is_main_now and progress.step - progress.epoch_start == setup.epoch_steps:
-            text = "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. Stop on all workers"
+        if (
+            setup.has_own_loop
+            and setup.settings.is_main_now
+            and progress.step - progress.epoch_start == setup.epoch_steps
+        ):
+            text = (
+                "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. "
+                "Stop on all workers"
+            )
             self._report(Effect.UNCHECKED, "late_stop", text)
 
     def _note_contribution(self) -> None:
@@ -184,13 +205,22 @@ class CounterWatch(Watcher):
         deviation = self._shifts.deviation
         if first := deviation.first:
             has_only_resumed = not (deviation.skipped or deviation.extra)
-            if self._setup.settings.is_main_now or first is Shift.MICRO_BATCHES or deviation.keeps_growing or has_only_resumed:
+            if (
+                self._setup.settings.is_main_now
+                or first is Shift.MICRO_BATCHES
+                or deviation.keeps_growing
+                or has_only_resumed
+            ):
                 self._report_shifted_count(first)
             else:
                 self._report(Effect.UNCHECKED, "skipped_steps", str(deviation))
 
     def _report_shifted_count(self, shift: Shift) -> None:
-        self._report(Effect.UNCHECKED, "own_count", f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}")
+        self._report(
+            Effect.UNCHECKED,
+            "own_count",
+            f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}",
+        )
 
     def _report_counted_micro_batches(self) -> None:
         """The script seems to count its micro-batches, also if a framework accumulates them."""
@@ -214,7 +244,10 @@ class CounterWatch(Watcher):
         return [value for value in values if isinstance(value, (int, float))]
 
     def _check_settings(self) -> None:
-        """Looks at what the script has changed since the last call. A change in an epoch's first step belongs to the epoch."""
+        """Looks at what the script has changed since the last call.
+
+        A change in an epoch's first step belongs to the epoch.
+        """
         before, self._settings = self._settings, self._read_settings()
         if self._step and self._step.window.index > 0 and not self._knows_steps and before != self._settings:
             self._require_waiting("the script seems to set its optimizer by its own counter")
@@ -232,8 +265,8 @@ class CounterWatch(Watcher):
 class SkipWatch(Watcher):
     """Reports a batch that all workers have skipped, although the script alone may have trained it.
 
-    That happens if a script skips small batches, and each part is small. The run does not repeat such a step with the whole batch, because
-    the script may also skip by a counter, which a repeat would shift.
+    That happens if a script skips small batches, and each part is small. The run does not repeat such a step with the
+    whole batch, because the script may also skip by a counter, which a repeat would shift.
     """
 
     def __init__(self, backend: Backend) -> None:

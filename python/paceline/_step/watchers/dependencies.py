@@ -25,12 +25,19 @@ class Dependency(NamedTuple):
 
 
 _ASK = "under `if paceline.should_step():`"
-_SETTINGS = Dependency("own_schedule", "the script sets its optimizer by its own counter. Use paceline.steps() before optimizer.step()")
-_SCHEDULER = Dependency("scheduler_in_window", f"the scheduler steps for each micro-batch. Call it {_ASK}", (Shift.MICRO_BATCHES,))
+_SETTINGS = Dependency(
+    "own_schedule", "the script sets its optimizer by its own counter. Use paceline.steps() before optimizer.step()"
+)
+_SCHEDULER = Dependency(
+    "scheduler_in_window", f"the scheduler steps for each micro-batch. Call it {_ASK}", (Shift.MICRO_BATCHES,)
+)
 _WEIGHTS = Dependency("own_update", f"the script changes its weights by itself. Do that {_ASK}")
-_GRADIENTS = Dependency("kept_gradients", "the script keeps its gradients. Call zero_grad() in each step", (Shift.REPEAT, Shift.SKIP))
+_GRADIENTS = Dependency(
+    "kept_gradients", "the script keeps its gradients. Call zero_grad() in each step", (Shift.REPEAT, Shift.SKIP)
+)
 _AVERAGE_OF_ITERATIONS = Dependency(
-    "averaged_weights", f"the script averages its weights. Call paceline.register_average(ema), and update it on all workers {_ASK}"
+    "averaged_weights",
+    f"the script averages its weights. Call paceline.register_average(ema), and update it on all workers {_ASK}",
 )
 _AVERAGE_OF_UPDATES = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.REPEAT, Shift.EXTRA))
 _UNSHARED_AVERAGE = _AVERAGE_OF_ITERATIONS._replace(shifts=(Shift.SKIP,))
@@ -52,7 +59,8 @@ class Dependencies:
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._found: set[Dependency] = set()
         self._asked = _Asked.NEVER
-        self._averaged_at: int | None = None  # `Cursor.restores` when a dry run last moved an average. Only a restore undoes that.
+        # `Cursor.restores` when a dry run last moved an average. Only a restore undoes that.
+        self._averaged_at: int | None = None
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
 
     def begin_window(self) -> None:
@@ -68,7 +76,10 @@ class Dependencies:
             self._found.add(_SCHEDULER)
 
     def after_update(self, step: Step, settings: list[object]) -> None:
-        """Two attempts at a step must have the same settings. Some optimizers keep their state among their settings."""
+        """Two attempts at a step must have the same settings.
+
+        Some optimizers keep their state among their settings.
+        """
         if step.is_aborted:
             self._aborted = step.window.step, settings
         elif step.counts and self._aborted:
@@ -77,7 +88,8 @@ class Dependencies:
             self._aborted = None
 
     def end_iteration(self, step: Step) -> None:
-        # Without a loader a window ends inside optimizer.step(), so the update of an average falls into the next window.
+        # Without a loader a window ends inside optimizer.step(), so the update of an average falls into the next
+        # window.
         if self._replica.averages.have_moved() and self._setup.order:
             if step.window.is_dry_run:
                 self._averaged_at = self._cursor.restores
@@ -103,7 +115,10 @@ class Dependencies:
         self.weights = []
 
     def findings(self, shifts: Shifts) -> Iterator[tuple[Effect, str, str]]:
-        """Yields the arguments for `Backend.report`. For an unregistered average, it first adds the dry runs to `shifts` as a skip."""
+        """Yields the arguments for `Backend.report`.
+
+        For an unregistered average, it first adds the dry runs to `shifts` as a skip.
+        """
         averages, setup = self._replica.averages, self._setup
         if shifts.has_made_dry_run and averages.has_unregistered and setup.settings.is_main_now:
             shifts.seen.add(Shift.SKIP)  # The average lacks the weights of those steps.

@@ -38,7 +38,9 @@ class UnknownParameterWatch(Watcher):
 
     def begin_window(self, step: Step) -> None:
         window = step.window
-        is_shared = self._setup.checked_batch and window.weight and window.assignment and window.assignment.mode != "alone"
+        is_shared = (
+            self._setup.checked_batch and window.weight and window.assignment and window.assignment.mode != "alone"
+        )
         self._thread = threading.current_thread() if is_shared else None
         self._windows += bool(is_shared)
 
@@ -68,11 +70,16 @@ class UnknownParameterWatch(Watcher):
 
     def _report_unknown(self) -> None:
         text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
-        self._report(Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()")
+        self._report(
+            Effect.DIFFERENCE, "unknown_parameters", f"{text}. Give each new model and optimizer to paceline.prepare()"
+        )
 
 
 class CopyWatch(Watcher):
-    """Names a sampler or stream that the run must not read ahead, and state that it could not copy. Both sides of an audit share these."""
+    """Names a sampler or stream that the run must not read ahead, and state that it could not copy.
+
+    Both sides of an audit share these.
+    """
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._replica = setup, replica
@@ -88,14 +95,16 @@ class CopyWatch(Watcher):
         order, window = self._setup.order, step.window
         if not (self._replicates and isinstance(order, Order) and window.counts):
             return
-        if window.index == 0 and one is window.iterations[0]:  # The script may have looked at a batch, and changed its sampler then.
+        # The script may have looked at a batch, and changed its sampler then.
+        if window.index == 0 and one is window.iterations[0]:
             order.end_second_pass()
         if not order.agrees_until(window.epoch, (window.index + 1) * self._setup.division.accumulation):
             self._report_read_ahead(f"the sampler {order.adaptive} one epoch")
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         setup = self._setup
-        if setup.stream and setup.loader is not None and _compat.has_processes(setup.loader):  # The run reads only from its own copy.
+        # The run reads only from its own copy.
+        if setup.stream and setup.loader is not None and _compat.has_processes(setup.loader):
             setup.stream.note_other_loop()
         if self._replicates and setup.reader and (persistence := setup.reader.persistence) and persistence.doubt:
             self._report("persistent_processes", persistence.doubt)
@@ -109,12 +118,22 @@ class CopyWatch(Watcher):
             self.end_loop()
 
     def _report_read_ahead(self, what: str) -> None:
-        text = f"the run reads {what} ahead, and cannot get the same batches from it again. So it may train other samples than alone"
-        self._report("read_ahead", f"{text}. Let the batches depend only on a seed and on values that change between epochs")
+        text = (
+            f"the run reads {what} ahead, and cannot get the same batches from it again. "
+            "So it may train other samples than alone"
+        )
+        self._report(
+            "read_ahead", f"{text}. Let the batches depend only on a seed and on values that change between epochs"
+        )
 
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
-    if step.window.trains and not (step.has_stepped or step.has_updated) and setup.settings.policy and setup.checked_batch:
+    if (
+        step.window.trains
+        and not (step.has_stepped or step.has_updated)
+        and setup.settings.policy
+        and setup.checked_batch
+    ):
         backend.report(
             Effect.DIFFERENCE,
             "skipped_part",
@@ -125,12 +144,17 @@ def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
 def warn_if_never_updated(setup: Setup, replica: Replica) -> None:
     progress, first = replica.progress, max(0, replica.progress.run_start)
     if progress.step > first + 1 and replica.optimizers and progress.updates <= first and setup.settings.is_main_now:
-        logger.warning("paceline: the script has never called optimizer.step(). If it skips short batches, use drop_last=True instead")
+        logger.warning(
+            "paceline: the script has never called optimizer.step(). "
+            "If it skips short batches, use drop_last=True instead"
+        )
 
 
 def exit_if_device_failed(setup: Setup, step: Step | None, steps_done: int, error: BaseException | None) -> None:
     parts = step.window.parts if step else []
-    device_errors.exit_after(error, setup.settings.to_agent, setup.phase.training, parts[0] if parts else Part(steps_done, 0, 0))
+    device_errors.exit_after(
+        error, setup.settings.to_agent, setup.phase.training, parts[0] if parts else Part(steps_done, 0, 0)
+    )
 
 
 def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
@@ -139,7 +163,10 @@ def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> boo
         if step and (samples := step.samples_at_once()) > max(setup.division.least, step.window.rule.min_part):
             report_out_of_memory(setup.settings, error, samples)
             return True
-        logger.warning("paceline: a smaller part of the batch would not help. Start fewer workers on this machine, or free some memory")
+        logger.warning(
+            "paceline: a smaller part of the batch would not help. "
+            "Start fewer workers on this machine, or free some memory"
+        )
     elif step:
         _advise_on_failure(setup, step, error)
     return False
@@ -149,5 +176,8 @@ def _advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
     """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
     may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
     if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations):
-        text = "paceline: the script has raised %s, and its last batch was split. If it needs whole batches, add --split-batches off"
+        text = (
+            "paceline: the script has raised %s, and its last batch was split. "
+            "If it needs whole batches, add --split-batches off"
+        )
         logger.warning(text, type(error).__name__)

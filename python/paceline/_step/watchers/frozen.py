@@ -31,5 +31,8 @@ class FrozenWatch(Watcher):
     def _check(self) -> None:
         before, self._sums = self._sums, self._model.frozen_buffer_sums()
         if changed := [name for name in before if self._sums.get(name) != before[name]]:
-            text = f"the buffer {changed[0]} of a quantized layer has changed. It counts as frozen, so the run neither shares nor saves it"
+            text = (
+                f"the buffer {changed[0]} of a quantized layer has changed. "
+                "It counts as frozen, so the run neither shares nor saves it"
+            )
             self._backend.report(Effect.UNCHECKED, "frozen_buffer", text)

@@ -1,4 +1,6 @@
-"""Weights a part of a batch by the denominator of its cross entropy: the labels that count, or the sum of their class weights."""
+"""Weights a part of a batch by the denominator of its cross entropy: the labels that count, or the sum of their class
+weights.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +38,18 @@ class _Mean(NamedTuple):
     is_compiled: bool  # Only an audit runs compiled code as plain Python, so real steps do not show this term.
 
     def is_even(self, samples: int) -> bool:
-        """Says whether all samples seem to weigh the same. It waits for the device. A script's own batch has an unknown size, so give 1."""
+        """Says whether all samples seem to weigh the same.
+
+        It waits for the device. A script's own batch has an unknown size, so give 1.
+        """
         size = self.weights.numel()
         return not self.has_class_weights and size % samples == 0 and float(self.on_host) == size
 
     def slicing_error(self, samples: int) -> float:
-        """Returns the relative error in a label's weight if two random halves of the batch count equally. It is a standard deviation."""
+        """Returns the relative error in a label's weight if two random halves of the batch count equally.
+
+        It is a standard deviation.
+        """
         sums = torch.stack([own.sum() for own in self.weights.cpu().float().flatten().tensor_split(samples)])
         return float((sums.std() / sums.mean()).nan_to_num() / samples**0.5)
 
@@ -49,14 +57,16 @@ class _Mean(NamedTuple):
 class LossWeigher(Watcher):
     """Marks each cross entropy in the autograd graph, and gives a backward pass the weight of those that it reaches.
 
-    All workers must weigh and exchange alike, so no such decision depends on the labels of a part. With one label for each sample,
-    the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each batch whole.
+    All workers must weigh and exchange alike, so no such decision depends on the labels of a part. With one label for
+    each sample, the weight is that of any other loss. Where no weight is right, the weigher asks the run to keep each
+    batch whole.
     """
 
     def __init__(self, setup: Setup, backend: Backend, watchers: Callable[[], Sequence[Watcher]]) -> None:
         self._setup, self._watchers = setup, watchers
         self._report = functools.cache(backend.report)
-        self._can_advise = setup.has_own_loop or setup.division.accumulation == 1  # Whether a call of `paceline.weight` could help.
+        # Whether a call of `paceline.weight` could help.
+        self._can_advise = setup.has_own_loop or setup.division.accumulation == 1
         # This window's iterations, their samples and terms, and `_is_weighed`.
         self._seen: list[tuple[Iteration, int, list[_Mean], bool]] = []
         self._weights: list[torch.Tensor] = []  # Weights of this window's cut iterations.
@@ -84,26 +94,41 @@ class LossWeigher(Watcher):
         self._are_labels_counted, self._can_advise = by_adapter, False
 
     def ignores(self, loss: torch.Tensor, count: torch.Tensor) -> bool:
-        """Says whether the loss takes its own mean, and does not depend on a framework's count of labels. `count` comes from `traced`."""
+        """Says whether the loss takes its own mean, and does not depend on a framework's count of labels.
+
+        `count` comes from `traced`.
+        """
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
         return any(_CROSS_ENTROPY in node.metadata for node in nodes) and count.grad_fn not in nodes
 
     @clock.overhead
-    def on_loss(self, loss: torch.Tensor, inputs: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, ignored: int) -> None:
+    def on_loss(
+        self,
+        loss: torch.Tensor,
+        inputs: torch.Tensor,
+        labels: torch.Tensor,
+        weights: torch.Tensor | None,
+        ignored: int,
+    ) -> None:
         if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
             labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
         counts = labels.long() != ignored
         of_labels = counts if weights is None else weights.detach().float()[labels.long() * counts] * counts
         denominator = of_labels.sum()
-        if self._iteration.weight < 1:  # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
+        # The mean over no labels is NaN. Checkpointing needs the same graph twice, so this adds no node.
+        if self._iteration.weight < 1:
             is_empty = denominator == 0
             loss.detach().masked_fill_(is_empty, 0)
             if weights is not None and inputs.grad_fn:
-                inputs.register_hook(lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0))
+                inputs.register_hook(
+                    lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0)
+                )
         node: Any = loss.grad_fn
         if node:
             is_compiled = self._step.window.traits.measures and _compat.is_in_compiled_function()
-            node.metadata[_CROSS_ENTROPY] = _Mean(denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled)
+            node.metadata[_CROSS_ENTROPY] = _Mean(
+                denominator, transfers.number(denominator), of_labels, weights is not None, is_compiled
+            )
             self._has_terms = True
 
     @clock.overhead
@@ -127,10 +152,16 @@ class LossWeigher(Watcher):
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
         self._windows += bool(seen)
         assignment = step.window.assignment
-        if self._setup.checked_batch and (self._windows <= _FIRST_WINDOWS or assignment is None or assignment.exchange or assignment.push):
+        if self._setup.checked_batch and (
+            self._windows <= _FIRST_WINDOWS or assignment is None or assignment.exchange or assignment.push
+        ):
             for one, samples, terms, is_weighed in seen:
-                is_simple = not self._is_mixed and all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
-                if not (is_weighed and is_simple) and not all(term.is_even(samples if self._setup.order else 1) for term in terms):
+                is_simple = not self._is_mixed and all(
+                    float(term.on_host) == float(terms[0].on_host) for term in terms[1:]
+                )
+                if not (is_weighed and is_simple) and not all(
+                    term.is_even(samples if self._setup.order else 1) for term in terms
+                ):
                     self._handle_uneven(step, one, terms, is_weighed)
 
     def _weigh_backward(self, nodes: set[Any]) -> None:
@@ -182,7 +213,9 @@ class LossWeigher(Watcher):
         setup, division, window = self._setup, self._setup.division, step.window
         is_sliced = window.trains and one.weight < 1 and not step.is_aborted
         # If each worker can get a micro-batch, whole ones leave nobody idle.
-        prefers_slices = not setup.settings.exact and (division.keeps_iterations or division.accumulation < max(2, setup.settings.size))
+        prefers_slices = not setup.settings.exact and (
+            division.keeps_iterations or division.accumulation < max(2, setup.settings.size)
+        )
         if is_weighed and prefers_slices and setup.order and not setup.settings.policy:
             # The audits measure the error, and refuse a large one.
             if is_sliced:
@@ -212,17 +245,29 @@ class LossWeigher(Watcher):
         if step.window.trains and samples > 1 and not (self._is_explained or setup.keeps_batches_whole):
             self._is_explained = True
             error = max(term.slicing_error(samples) for term in terms)
-            text = f"each {name} stays whole, because its loss has class weights or ignored labels. Slicing would change the weights of "
-            self._report(Effect.NOTE, "uneven_loss", f"{text}the labels by about {100 * error:.0f} %. {advice.SLICED_BATCHES}")
+            text = (
+                f"each {name} stays whole, because its loss has class weights or ignored labels. "
+                "Slicing would change the weights of "
+            )
+            self._report(
+                Effect.NOTE, "uneven_loss", f"{text}the labels by about {100 * error:.0f} %. {advice.SLICED_BATCHES}"
+            )
 
     def _advise(self) -> None:
         if self._can_advise and not self._setup.settings.policy:
-            text = "if the whole loss is divided by a count n, as of tokens or boxes, call paceline.weight(n) before backward()"
-            self._report(Effect.NOTE, "weight", f"{text}. The run can then slice the batches, and the result stays exact")
+            text = (
+                "if the whole loss is divided by a count n, as of tokens or boxes, "
+                "call paceline.weight(n) before backward()"
+            )
+            self._report(
+                Effect.NOTE, "weight", f"{text}. The run can then slice the batches, and the result stays exact"
+            )
 
 
 def traced(count: torch.Tensor) -> torch.Tensor:
-    """Returns a copy with a node in the autograd graph. Otherwise the graph of `mean * (own / count)` would not show the count.
+    """Returns a copy with a node in the autograd graph.
+
+    Otherwise the graph of `mean * (own / count)` would not show the count.
 
     The node saves no tensor, so several backward passes may cross it.
     """
@@ -250,7 +295,11 @@ def _install() -> None:
             weigher.on_loss(*arguments)
 
     def backward(usual: Callable[..., None], tensors: Any, *args: Any, **kwargs: Any) -> None:
-        if not torch.compiler.is_compiling() and (weigher := getattr(_thread, "weigher", None)) and not _compat.is_in_backward():
+        if (
+            not torch.compiler.is_compiling()
+            and (weigher := getattr(_thread, "weigher", None))
+            and not _compat.is_in_backward()
+        ):
             weigher.announce_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
         usual(tensors, *args, **kwargs)
 

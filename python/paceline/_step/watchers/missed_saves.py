@@ -11,13 +11,17 @@ from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
 
 _TEXT = (
-    "the script saves inside its loop, but the run has made some steps without the main worker. The files of those steps are missing. "
+    "the script saves inside its loop, but the run has made some steps without the main worker. "
+    "The files of those steps are missing. "
     "Save after each epoch instead, because the run waits for the main worker there"
 )
 
 
 class MissedSaves(Watcher):
-    """Only a script's own loop needs this. A framework tells the run in which steps it saves, and the run waits there."""
+    """Only a script's own loop needs this.
+
+    A framework tells the run in which steps it saves, and the run waits there.
+    """
 
     def __init__(self, backend: Backend, board: Board) -> None:
         self._report, self._board = functools.cache(backend.report), board
@@ -33,7 +37,10 @@ class MissedSaves(Watcher):
                 self._report(Effect.UNCHECKED, "missed_saves", _TEXT)
 
     def _follows_gap(self, window: Window) -> bool:
-        """An earlier main process may have died in a step before it saved there. Between two epochs it has missed nothing yet."""
+        """An earlier main process may have died in a step before it saved there.
+
+        Between two epochs it has missed nothing yet.
+        """
         died, self._board.predecessor = self._board.predecessor, None
         if self._next_step is not None:
             return window.step > self._next_step

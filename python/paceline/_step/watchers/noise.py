@@ -1,4 +1,6 @@
-"""Notices what differs from the script alone although the objective is the same, such as random draws, batch norm and overflows."""
+"""Notices what differs from the script alone although the objective is the same, such as random draws, batch norm and
+overflows.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +35,15 @@ class NoiseWatch(Watcher):
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
-        self._is_lone = setup.settings.rank == 0  # Whether this worker has had exactly the iterations of the script alone.
+        # Whether this worker has had exactly the iterations of the script alone.
+        self._is_lone = setup.settings.rank == 0
         self._optimizers = len(replica.optimizers)
         self._windows = self._updates = 0  # `_updates` counts from the start of the iteration.
         self._first_states: list[object] = []
         self._scalers = replica.scalers  # Empty after the first overflow in a divided step.
         self._scales: list[SupportsFloat] = []  # Their scales at the start of the window.
-        self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []  # Their scales before and after the last divided window.
+        # Their scales before and after the last divided window.
+        self._unread: list[tuple[SupportsFloat, SupportsFloat]] = []
         self._may_be_last = False  # Whether the loop may end with this window.
 
     def begin_window(self, step: Step) -> None:
@@ -91,13 +95,18 @@ class NoiseWatch(Watcher):
 
     def _check_norms(self, window: Window) -> None:
         if self._has_norm() and window.trains and not self._is_whole(window):
-            self._report(Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share")
+            self._report(
+                Effect.DIFFERENCE, "batch_norm", "batch norm has taken its statistics from each worker's share"
+            )
 
     def _fetch_scales(self) -> list[SupportsFloat]:
         return [transfers.number(_compat.loss_scale(scaler)) for scaler in self._scalers]
 
     def _note_scales(self, window: Window) -> None:
-        """Reading a new scale would wait for the device. So the next window reads it, unless this one may be the last."""
+        """Reading a new scale would wait for the device.
+
+        So the next window reads it, unless this one may be the last.
+        """
         self._check_scales()
         if window.trains and not self._is_whole(window):
             self._unread = list(zip(self._scales, self._fetch_scales()))
@@ -105,17 +114,25 @@ class NoiseWatch(Watcher):
             self._check_scales()
 
     def _check_scales(self) -> None:
-        """In the mean over a part, each sample has a larger gradient than in the mean over the batch. So a part overflows sooner.
+        """In the mean over a part, each sample has a larger gradient than in the mean over the batch.
+
+        So a part overflows sooner.
 
         A scaler lowers its scale after each step that it skips, also if a fused optimizer does the skipping.
         """
         pairs, self._unread = self._unread, []
         if any(float(after) < float(before) for before, after in pairs):
             self._scalers = []
-            self._report(Effect.DIFFERENCE, "overflow", "a GradScaler has skipped a divided step, which the script alone may have trained")
+            self._report(
+                Effect.DIFFERENCE,
+                "overflow",
+                "a GradScaler has skipped a divided step, which the script alone may have trained",
+            )
 
     def _is_whole(self, window: Window) -> bool:
-        return len(window.iterations) == window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
+        return (
+            len(window.iterations) == window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
+        )
 
     def _mark(self, window: Window) -> None:
         if self._states or not self._watches_draws:
@@ -132,14 +149,21 @@ class NoiseWatch(Watcher):
                 self.report_draws()
 
     def _compare(self) -> None:
-        """A lone worker draws what the script draws alone, unless the loader's order would have moved the same generator."""
+        """A lone worker draws what the script draws alone, unless the loader's order would have moved the same
+        generator.
+        """
         before, self._states, order = self._states, [], self._setup.order
-        if before and (moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}):
+        if before and (
+            moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}
+        ):
             if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
                 self.report_draws()
 
     def _has_drawn_between_iterations(self) -> bool:
-        """A script may draw new data for each epoch. Loaders move PyTorch's generator too, and only the order tells their seeds apart."""
+        """A script may draw new data for each epoch.
+
+        Loaders move PyTorch's generator too, and only the order tells their seeds apart.
+        """
         order, settings = self._setup.order, self._setup.settings
         if not order or not settings.rank:
             return False
@@ -147,5 +171,8 @@ class NoiseWatch(Watcher):
 
     def report_draws(self) -> None:
         self._watches_draws = False
-        text = "the workers have drawn other random numbers than the script alone, for example for dropout or augmentation"
+        text = (
+            "the workers have drawn other random numbers than the script alone, "
+            "for example for dropout or augmentation"
+        )
         self._report(Effect.DIFFERENCE, "random_draws", text)

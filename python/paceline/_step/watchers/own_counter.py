@@ -1,7 +1,8 @@
 """Tells the user that a loop's own count of steps falls behind under a policy.
 
-Each worker's loop runs only that worker's batches. With speeds 1 and 1/2, `step += 1` is at 100 when the run has made 150 steps.
-Paceline cannot see that variable. So it warns at the start, ends the loop with its schedule, and gives both counts at the end.
+Each worker's loop runs only that worker's batches. With speeds 1 and 1/2, `step += 1` is at 100 when the run has made
+150 steps. Paceline cannot see that variable. So it warns at the start, ends the loop with its schedule, and gives both
+counts at the end.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ def _warning() -> str:
     if accumulation := advice.shared_accumulation():
         ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
     text = (
-        f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may differ from the run's "
+        f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, "
+        "so a counter in the loop may differ from the run's "
         "steps. A limit in steps then ends late, files get other numbers, and averaged weights get fewer updates. "
         f"To avoid that, {', or '.join(ways)}"
     )
@@ -29,7 +31,10 @@ def _warning() -> str:
 
 
 class OwnCounter(Watcher):
-    """Counts as a `step += 1` in the script's loop would. Only the main worker reports, because its loop saves and ends the run."""
+    """Counts as a `step += 1` in the script's loop would.
+
+    Only the main worker reports, because its loop saves and ends the run.
+    """
 
     def __init__(self, setup: Setup, backend: Backend, cursor: Cursor) -> None:
         self._setup, self._backend, self._cursor = setup, backend, cursor
@@ -39,8 +44,15 @@ class OwnCounter(Watcher):
         if setup.settings.is_main_now:
             backend.report(Effect.NOTE, "own_counter", _warning())
             if 0 < setup.own_steps < cursor.progress.step:
-                text = f"the run has assumed that the resumed script chose its first epoch by its own count of {setup.own_steps} steps"
-                backend.report(Effect.UNCHECKED, "passed_epochs", f"{text}. If it has stored its epoch, some epochs were not trained")
+                text = (
+                    "the run has assumed that the resumed script chose its first epoch by its own count of "
+                    f"{setup.own_steps} steps"
+                )
+                backend.report(
+                    Effect.UNCHECKED,
+                    "passed_epochs",
+                    f"{text}. If it has stored its epoch, some epochs were not trained",
+                )
 
     @property
     def steps(self) -> int:
@@ -61,11 +73,15 @@ class OwnCounter(Watcher):
     def end_loop(self) -> None:
         progress = self._cursor.progress
         is_whole_epoch = progress.step == progress.epoch_start + self._setup.epoch_steps
-        # A schedule that ends with the last epoch has cut nothing short. But a cyclic one may end with an earlier epoch.
+        # A schedule that ends with the last epoch has cut nothing short. But a cyclic one may end with an earlier
+        # epoch.
         is_cut_short = self._has_seen_end or not is_whole_epoch
         self._has_seen_end = self._cursor.is_past_schedule
         if self._cursor.is_past_schedule and is_cut_short and self._setup.settings.is_main_now:
-            text = f"the learning-rate schedule has ended at step {progress.updates}, so the run has ended the script's loop there"
+            text = (
+                f"the learning-rate schedule has ended at step {progress.updates}, "
+                "so the run has ended the script's loop there"
+            )
             report_unchecked(self._backend, "schedule_end", f"{text}. To train on, {_DECLARATION}")
 
     def end_training(self, left: Step | None = None) -> None:

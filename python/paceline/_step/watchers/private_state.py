@@ -20,7 +20,8 @@ class PrivateState:
         self._setup, self._replica = setup, replica
         self._copies: list[object] | None = None  # Result of `_sample_copies` at the first window.
         self._expected: list[torch.Tensor] = []  # Result of `FlatModel.sample(2)`, for the next `compare_weights`.
-        self._differs: dict[torch.device, torch.Tensor] = {}  # These flags stay on their devices, so that no step waits.
+        # These flags stay on their devices, so that no step waits.
+        self._differs: dict[torch.device, torch.Tensor] = {}
 
     def begin_window(self, weights: list[torch.Tensor]) -> None:
         if self._copies is None:
@@ -33,31 +34,55 @@ class PrivateState:
             self._expected = self._replica.model.sample(2)
 
     def compare_weights(self) -> None:
-        """Notices weights that change outside `optimizer.step()`. A wrapper such as Lookahead changes them from a state of its own."""
+        """Notices weights that change outside `optimizer.step()`.
+
+        A wrapper such as Lookahead changes them from a state of its own.
+        """
         if self._expected:
             for old, new in zip(self._expected, self._replica.model.sample(2)):
-                self._differs[old.device] = (old.nan_to_num() != new.to(old).nan_to_num()).any() | self._differs.get(old.device, False)
+                self._differs[old.device] = (old.nan_to_num() != new.to(old).nan_to_num()).any() | self._differs.get(
+                    old.device, False
+                )
         self._expected = []
 
     def signs(self, cause: Shift) -> Iterator[tuple[str, str]]:
-        """Yields the kind and the text of each finding. A copy that stays the same, such as a teacher, does no harm."""
-        replica, has_skipped, may_hold_weights = self._replica, cause is Shift.SKIP, self._replica.averages.may_hold_weights
-        holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []  # They may have missed each update.
+        """Yields the kind and the text of each finding.
+
+        A copy that stays the same, such as a teacher, does no harm.
+        """
+        replica, has_skipped, may_hold_weights = (
+            self._replica,
+            cause is Shift.SKIP,
+            self._replica.averages.may_hold_weights,
+        )
+        # They may have missed each update.
+        holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []
         has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
         if has_moved or replica.averages.private_matrices(holders, replica.model.modules):
-            text = "a callback, the module or the trainer holds other weights. If they are an average, call paceline.register_average(ema)"
+            text = (
+                "a callback, the module or the trainer holds other weights. "
+                "If they are an average, call paceline.register_average(ema)"
+            )
             yield "averaged_weights", text
         if cause is Shift.MICRO_BATCHES:
             return
-        hides_weights = any(may_hold_weights(one, ignored=("state", "param_groups")) for one in replica.unknown_optimizers)
+        hides_weights = any(
+            may_hold_weights(one, ignored=("state", "param_groups")) for one in replica.unknown_optimizers
+        )
         if replica.unknown_wrappers or (has_skipped and hides_weights):
-            text = "the optimizer may have state that does not travel. Use one without a wrapper, which keeps its tensors in self.state"
+            text = (
+                "the optimizer may have state that does not travel. "
+                "Use one without a wrapper, which keeps its tensors in self.state"
+            )
             yield "optimizer_state", text
         if any(self._differs.values()):
             text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state does not travel"
             yield "optimizer_state", text
         if any(map(instances.has_missed, replica.optimizers)):
-            text = "the run may have missed a scheduler, a scaler or an average. Import paceline before you make the optimizer"
+            text = (
+                "the run may have missed a scheduler, a scaler or an average. "
+                "Import paceline before you make the optimizer"
+            )
             yield "late_import", text
 
     def _sample_copies(self) -> list[object]:

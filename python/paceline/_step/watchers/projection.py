@@ -33,7 +33,9 @@ def project(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
             else:  # A GPU's products may round to TF32.
                 total += (matrix * own[:rows, None]).sum(0)
             total[:rest] += chunk[rows * _WIDTH :].float() * own[rows]
-    folded = sum(transfers.gather(list(sums.values())), torch.zeros(_GROUPS, _WIDTH, dtype=torch.float64, device="cpu"))
+    folded = sum(
+        transfers.gather(list(sums.values())), torch.zeros(_GROUPS, _WIDTH, dtype=torch.float64, device="cpu")
+    )
     return (folded @ _signs(torch.device("cpu")).double().view(_WIDTH, _COLUMNS)).flatten()
 
 

@@ -33,7 +33,10 @@ def precision_of(dtype: torch.dtype) -> Precision:
 
 
 def precision_of_cpu() -> Precision:
-    """Measures how many bits of float32 the CPU's products keep. Several settings let oneDNN use TF32 or bfloat16 for them."""
+    """Measures how many bits of float32 the CPU's products keep.
+
+    Several settings let oneDNN use TF32 or bfloat16 for them.
+    """
     ones = torch.ones(16, 16, 1, 1, dtype=torch.float32, device="cpu")
     with torch.autocast("cpu", enabled=False):
         for precision in (BFLOAT16, TF32):
@@ -44,7 +47,8 @@ def precision_of_cpu() -> Precision:
 
 
 class Dither(_compat.OperatorMode):
-    """Moves each result of a matrix product or a convolution by up to `roundoff` times its size, as another order of sums would.
+    """Moves each result of a matrix product or a convolution by up to `roundoff` times its size, as another order of
+    sums would.
 
     The pattern is fixed, so a pass that checkpointing repeats gets the same results.
     """
@@ -60,7 +64,12 @@ class Dither(_compat.OperatorMode):
         ):  # An outer product has no sum. It may give a rotary embedding's angles.
             return result
         output = result[0] if isinstance(result, tuple) else result
-        if type(output) is torch.Tensor and output.layout == torch.strided and output.is_floating_point() and not self._is_paused():
+        if (
+            type(output) is torch.Tensor
+            and output.layout == torch.strided
+            and output.is_floating_point()
+            and not self._is_paused()
+        ):
             values = output.as_strided([output.numel()], [1])  # A new tensor has no gaps, whatever its memory format.
             rows, rest = divmod(len(values), _PERIOD)
             for block in (values[rest:].view(rows, _PERIOD), values[:rest]):
@@ -77,7 +86,8 @@ def _pattern(device: torch.device, dtype: torch.dtype) -> torch.Tensor:
 def without_tuning() -> Iterator[None]:
     """Keeps cuDNN from timing its kernels for sizes that the training may never use.
 
-    PyTorch caches a kernel for each size and each value of `deterministic`. So a real step of the same size still gets a tuned kernel.
+    PyTorch caches a kernel for each size and each value of `deterministic`. So a real step of the same size still gets
+    a tuned kernel.
     """
     cudnn = torch.backends.cudnn
     before = cudnn.benchmark, cudnn.deterministic

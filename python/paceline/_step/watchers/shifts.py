@@ -1,4 +1,7 @@
-"""Records how a worker's iterations differ from those of the script alone. `counters.py` decides what that means for the verdict."""
+"""Records how a worker's iterations differ from those of the script alone.
+
+`counters.py` decides what that means for the verdict.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +28,18 @@ class Shift(enum.Enum):
 
 @dataclasses.dataclass
 class Deviation:
-    """Describes how a loop's iterations have differed from those of the script alone. It outlasts a training, as a count may."""
+    """Describes how a loop's iterations have differed from those of the script alone.
+
+    It outlasts a training, as a count may.
+    """
 
     first: Shift | None = None
-    skipped: list[range] = dataclasses.field(default_factory=list)  # The newest ranges of steps, without those before a resume.
+    # The newest ranges of steps, without those before a resume.
+    skipped: list[range] = dataclasses.field(default_factory=list)
     skipped_before: int = 0  # Steps of older ranges.
     extra: int = 0  # Number of times that the loop has had repeated or additional windows.
-    keeps_growing: bool = False  # Whether the worker trains in additional iterations, as under a code. No audit comes after all of them.
+    # Whether the worker trains in additional iterations, as under a code. No audit comes after all of them.
+    keeps_growing: bool = False
 
     def skip(self, steps: range) -> None:
         if self.skipped and self.skipped[-1].stop == steps.start:
@@ -42,7 +50,9 @@ class Deviation:
 
     def __str__(self) -> str:
         """Completes the words "worker 1 has". People count steps from 1."""
-        names = [f"steps {one.start + 1} to {one.stop}" if len(one) > 1 else f"step {one.stop}" for one in self.skipped]
+        names = [
+            f"steps {one.start + 1} to {one.stop}" if len(one) > 1 else f"step {one.stop}" for one in self.skipped
+        ]
         if self.skipped_before:
             names.append(f"{self.skipped_before} earlier ones")
         texts = [f"skipped {', '.join(names)}"] if names else []
@@ -58,7 +68,8 @@ class Shifts:
         self.seen: set[Shift] = set()
         self.deviation = deviation
         self.framework_accumulates = False  # Whether a framework counts the micro-batches in place of the script.
-        self.dry_runs = 0  # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
+        # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
+        self.dry_runs = 0
         self.has_made_dry_run = False
         self._setup, self._cursor = setup, cursor
         self._next_step = first_step
@@ -74,10 +85,11 @@ class Shifts:
         return "the script has started again for the resume" if is_resume else shift.value
 
     def count_dry_run(self, window: Window) -> None:
-        """Counts a dry run in place of a step that the worker has missed, so that the loop's number of iterations can stay right.
+        """Counts a dry run in place of a step that the worker has missed, so that the loop's number of iterations can
+        stay right.
 
-        Among calibrations this holds only for the first one of a new worker. A later one may fall into another epoch than the missed steps,
-        so it counts as extra iterations.
+        Among calibrations this holds only for the first one of a new worker. A later one may fall into another epoch
+        than the missed steps, so it counts as extra iterations.
         """
         self.has_made_dry_run = True
         self._calibrations += window.kind is Kind.CALIBRATION and window.task is not None and window.task.number == 0
@@ -88,7 +100,10 @@ class Shifts:
             self.dry_runs += 1
 
     def move_to(self, step: int) -> bool:
-        """The loop has reached this step. Returns True if the worker has sat out steps of lockstep since its last one."""
+        """The loop has reached this step.
+
+        Returns True if the worker has sat out steps of lockstep since its last one.
+        """
         dry_runs, self.dry_runs = self.dry_runs, 0
         expected, self._next_step = self._next_step + dry_runs, step
         if step == expected:

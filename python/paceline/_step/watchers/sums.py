@@ -1,4 +1,6 @@
-"""A script's own sums cover only one worker. These watchers print the loss of all workers, and notice a scheduler that gets such a sum.
+"""A script's own sums cover only one worker.
+
+These watchers print the loss of all workers, and notice a scheduler that gets such a sum.
 
 Their numbers travel with the gradients and the replica, so no worker waits for them.
 """
@@ -48,7 +50,10 @@ class _Session(telemetry.SessionState, Protocol):
 
 
 class LossReport(Watcher):
-    """Adds each step's loss to the replica's `EpochLoss`. The main worker prints that, because it has the replica after each epoch."""
+    """Adds each step's loss to the replica's `EpochLoss`.
+
+    The main worker prints that, because it has the replica after each epoch.
+    """
 
     def __init__(self, session: _Session) -> None:
         self.is_shared = False  # Whether other workers train too, or are about to.
@@ -60,7 +65,10 @@ class LossReport(Watcher):
         self._printed_at = 0.0
 
     def mean(self) -> float | None:
-        """Returns the mean loss of the script's epoch so far. A script that accumulates has divided its loss by the batches of a step."""
+        """Returns the mean loss of the script's epoch so far.
+
+        A script that accumulates has divided its loss by the batches of a step.
+        """
         session, loss = self._session, self._session.replica.epoch_loss
         if loss.epoch != session.cursor.epoch or not loss.is_known or not loss.samples > 0:
             return None
@@ -68,7 +76,9 @@ class LossReport(Watcher):
 
     def covers_all(self) -> bool:
         loss, progress = self._session.replica.epoch_loss, self._session.progress
-        return loss.whole_steps == (progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps)
+        return loss.whole_steps == (
+            progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps
+        )
 
     def begin_window(self, step: Step) -> None:
         session, setup = self._session, self._session.setup
@@ -136,7 +146,8 @@ class LossReport(Watcher):
             return True
         if window.assignment:
             return window.assignment.mode != "alone"
-        has_sat_out = session.cursor.restores > int(session.setup.settings.is_resumed)  # A resume restores the state once.
+        # A resume restores the state once.
+        has_sat_out = session.cursor.restores > int(session.setup.settings.is_resumed)
         return has_sat_out and not session.cursor.is_behind
 
     def _print(self) -> None:
@@ -148,11 +159,11 @@ class LossReport(Watcher):
 class SchedulerWatch(Watcher):
     """Compares the values that the workers give their schedulers.
 
-    For example, each worker gives `ReduceLROnPlateau` the loss of its own samples. All may lower the rate in the same epoch, but in another
-    one than the script alone. The replicas then stay equal, so the drift check cannot notice it.
+    For example, each worker gives `ReduceLROnPlateau` the loss of its own samples. All may lower the rate in the same
+    epoch, but in another one than the script alone. The replicas then stay equal, so the drift check cannot notice it.
 
-    The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is no other one.
-    So the main worker learns whether anybody has confirmed its value.
+    The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is
+    no other one. So the main worker learns whether anybody has confirmed its value.
     """
 
     def __init__(self, session: _Session, losses: LossReport) -> None:
@@ -163,17 +174,26 @@ class SchedulerWatch(Watcher):
         self._has_shared = self._has_compared = False
         self._suspect = ""  # Name of a scheduler whose metric may cover one worker.
         self._has_followed_suspect = False  # Whether a step has come after that metric.
-        self._named: set[str] = set()  # Schedulers that are reported already. Each report has other numbers, and would be a new finding.
+        # Schedulers that are reported already. Each report has other numbers, and would be a new finding.
+        self._named: set[str] = set()
 
     def on_step(self, scheduler: object, arguments: Sequence[Any]) -> None:
-        values = [float(value) for _, value in telemetry.usable({str(index): argument for index, argument in enumerate(arguments)})]
+        values = [
+            float(value)
+            for _, value in telemetry.usable({str(index): argument for index, argument in enumerate(arguments)})
+        ]
         if not values:
             return
         name = f"{type(scheduler).__name__}.step()"
         self._given[id(scheduler)], self._restores = (name, sum(map(abs, values))), self._session.cursor.restores
         is_loss_of_all = values[0] == self._losses.mean() and self._losses.covers_all()
         # A framework's adapter knows where its metric comes from.
-        if isinstance(scheduler, ReduceLROnPlateau) and self._has_shared and self._session.setup.has_own_loop and not is_loss_of_all:
+        if (
+            isinstance(scheduler, ReduceLROnPlateau)
+            and self._has_shared
+            and self._session.setup.has_own_loop
+            and not is_loss_of_all
+        ):
             self._suspect = name
 
     def begin_window(self, step: Step) -> None:
@@ -217,20 +237,32 @@ class SchedulerWatch(Watcher):
 
     def _report_uncompared(self) -> None:
         if self._has_followed_suspect and not self._has_compared and self._session.setup.settings.is_main_now:
-            text = f"no second worker has confirmed the values of {self._suspect}. They are wrong if they are sums over training batches"
+            text = (
+                f"no second worker has confirmed the values of {self._suspect}. "
+                "They are wrong if they are sums over training batches"
+            )
             report_unchecked(self._session.backend, "uncompared_scheduler", text)
 
 
 def _fix() -> str:
     if advice.caller == "Trainer":
         return "Monitor a metric of the validation that is the same on all workers"
-    return "For the epoch's training loss, write step(paceline.epoch_loss(your_value)). Validate on all workers, without random draws"
+    return (
+        "For the epoch's training loss, write step(paceline.epoch_loss(your_value)). "
+        "Validate on all workers, without random draws"
+    )
 
 
 @functools.cache
 def _install() -> None:
-    def backward(usual: Callable[..., None], tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> None:
-        if not torch.compiler.is_compiling() and (gradients := getattr(_thread, "gradients", None)) and not _compat.is_in_backward():
+    def backward(
+        usual: Callable[..., None], tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any
+    ) -> None:
+        if (
+            not torch.compiler.is_compiling()
+            and (gradients := getattr(_thread, "gradients", None))
+            and not _compat.is_in_backward()
+        ):
             is_scalar = isinstance(tensors, torch.Tensor) and tensors.numel() == 1 and tensors.is_floating_point()
             gradients.announce_loss(tensors if is_scalar and grad_tensors is None else None)
         usual(tensors, grad_tensors, *args, **kwargs)

@@ -1,6 +1,7 @@
 """The shell programs that run on a host. `tools/lint` checks them with ShellCheck.
 
-`Host.run` sends a program's text with each call, so it works before the host has Paceline. Pass all values as arguments.
+`Host.run` sends a program's text with each call, so it works before the host has Paceline. Pass all values as
+arguments.
 """
 
 from pathlib import Path
