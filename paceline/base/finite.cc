@@ -22,21 +22,21 @@ constexpr std::size_t kLarge = 1 << 20;
 
 PACELINE_VECTOR_CLONES
 std::uint32_t largest(const float* values, std::size_t size) {
-  std::uint32_t most = 0;
+  std::uint32_t max_bits = 0;
   for (std::size_t i = 0; i < size; ++i) {
-    most = std::max(most, std::bit_cast<std::uint32_t>(values[i]) & 0x7fffffffU);
+    max_bits = std::max(max_bits, std::bit_cast<std::uint32_t>(values[i]) & 0x7fffffffU);
   }
-  return most;
+  return max_bits;
 }
 
 PACELINE_VECTOR_CLONES
 std::uint32_t copy_largest(const float* __restrict from, float* __restrict to, std::size_t size) {
-  std::uint32_t most = 0;
+  std::uint32_t max_bits = 0;
   for (std::size_t i = 0; i < size; ++i) {
     to[i] = from[i];
-    most = std::max(most, std::bit_cast<std::uint32_t>(from[i]) & 0x7fffffffU);
+    max_bits = std::max(max_bits, std::bit_cast<std::uint32_t>(from[i]) & 0x7fffffffU);
   }
-  return most;
+  return max_bits;
 }
 
 // The lanes are independent, so the compiler can use vectors without reordering a sum.
@@ -92,10 +92,11 @@ bool copy_finite(std::span<const float> from, std::span<float> to) {
     const std::size_t before = -reinterpret_cast<std::uintptr_t>(to.data()) % 32 / sizeof(float);
     const std::size_t streamed = (from.size() - before) / 8 * 8;
     const std::size_t after = before + streamed;
-    const std::uint32_t most =
+    const std::uint32_t max_bits =
         std::max(copy_largest(from.data(), to.data(), before),
                  copy_largest(from.data() + after, to.data() + after, from.size() - after));
-    return stream_finite(from.data() + before, to.data() + before, streamed) && most < kInfinity;
+    return stream_finite(from.data() + before, to.data() + before, streamed) &&
+           max_bits < kInfinity;
   }
 #endif
   return copy_largest(from.data(), to.data(), from.size()) < kInfinity;

@@ -20,7 +20,7 @@ namespace {
 
 // A run whose leader is lost answers again after an election.
 template <typename Ask>
-auto ask_patiently(const NamedRun& run, const Ask& ask) -> decltype(ask(net::JoinToken{})) {
+auto ask_with_retries(const NamedRun& run, const Ask& ask) -> decltype(ask(net::JoinToken{})) {
   using namespace std::chrono_literals;
   const auto began = std::chrono::steady_clock::now();
   while (true) {
@@ -29,8 +29,8 @@ auto ask_patiently(const NamedRun& run, const Ask& ask) -> decltype(ask(net::Joi
     auto answer = ask(*key);
     if (answer) return answer;
     const Code code = answer.error().code;
-    const auto patience = code == Code::Unavailable ? 10s : code == Code::NotFound ? 3s : 0s;
-    if (std::chrono::steady_clock::now() - began >= patience) return answer;
+    const auto timeout = code == Code::Unavailable ? 10s : code == Code::NotFound ? 3s : 0s;
+    if (std::chrono::steady_clock::now() - began >= timeout) return answer;
     std::this_thread::sleep_for(200ms);  // Nothing announces the end of an election.
   }
 }
@@ -41,7 +41,7 @@ Result<std::string> ask_own_run(const OwnerArgs& args, const runtime::Request& r
   if (const auto live = run->token(); !live) return fail(live.error());
   const auto key = find_owner_key(args, *run);
   if (!key) return fail(key.error());
-  return ask_patiently(*run, [&](const net::JoinToken& at) {
+  return ask_with_retries(*run, [&](const net::JoinToken& at) {
     return runtime::ask_as_owner({at.address, *key}, request);
   });
 }
@@ -63,7 +63,7 @@ int cmd_status(const StatusArgs& args) {
   const auto run = NamedRun::find(args);
   if (!run) return launch::report_error(run.error(), args.json);
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
-  const auto status = ask_patiently(*run, runtime::ask_for_status);
+  const auto status = ask_with_retries(*run, runtime::ask_for_status);
   // The run may have ended while this command waited.
   if (run->has_summary()) return print_ended_run(*run->folder(), args.json);
   if (!status) return launch::report_error(status.error(), args.json);

@@ -22,7 +22,7 @@ constexpr Duration kRestartTime = std::chrono::seconds(15);
 // Of two hosts, the second one leads only after cluster.lost_after.
 constexpr Duration kTakeoverTime = std::chrono::minutes(2);
 
-Duration patience_with(const report::Json& status) {
+Duration timeout_for(const report::Json& status) {
   const bool may_go_on =
       report::list(status, "hosts").size() > 1 && report::text(status, "phase") != "done";
   return may_go_on ? kTakeoverTime : kRestartTime;
@@ -62,7 +62,7 @@ bool follow_run(const NamedRun& run, monitor::Monitor& monitor) {
       poller.emplace(monitor, *key);
     const auto now = std::chrono::steady_clock::now();
     if (key && !poller->is_refused()) seen = now;
-    if (now - seen > patience_with(monitor.newest().status)) break;
+    if (now - seen > timeout_for(monitor.newest().status)) break;
     if (!await_next_look()) return false;
   }
   return true;

@@ -134,8 +134,8 @@ Time Consensus::next_tick() const {
   return latest_.hosts.size() == 1 && is_leader() ? Time::max() : std::min(election_, heartbeat_);
 }
 
-void Consensus::delay_election(Duration least) {
-  election_ = now_ + least + Duration{rng_.between(0, least.count() / 2)};
+void Consensus::delay_election(Duration min_delay) {
+  election_ = now_ + min_delay + Duration{rng_.between(0, min_delay.count() / 2)};
   if (state_ == State::Follower) election_ += wait_for_turn();
 }
 

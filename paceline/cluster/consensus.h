@@ -137,7 +137,7 @@ class Consensus {
   std::optional<ClusterMap> next_voters() const;
   bool must_undo() const;
   const Host* needless_voter() const;
-  void delay_election(Duration least);
+  void delay_election(Duration min_delay);
   Duration wait_for_turn() const;
 
   HostId self_;

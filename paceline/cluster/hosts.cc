@@ -92,9 +92,9 @@ Status admit(ClusterMap& map, Offer offer, const Options& options) {
   }
   if (map.stopping)  // With this code, a process of a job waits for the job's next run.
     return fail(Code::Refused, "the run is ending", "join when the run has been resumed");
-  const std::uint32_t most = options.trusts_all ? kMaxWorkersOfHost : kMaxUntrustedWorkers;
-  if (offer.workers == 0 || offer.workers > most) {
-    return refuse(cat("it brings ", offer.workers, " workers"), cat("bring 1 to ", most));
+  const std::uint32_t max_workers = options.trusts_all ? kMaxWorkersOfHost : kMaxUntrustedWorkers;
+  if (offer.workers == 0 || offer.workers > max_workers) {
+    return refuse(cat("it brings ", offer.workers, " workers"), cat("bring 1 to ", max_workers));
   }
   if (offer.key.empty() || offer.key.size() > kLongestKey ||
       offer.address.size() > kLongestAddress) {
@@ -160,10 +160,10 @@ void judge_hosts(ClusterMap& map, Reports& reports, const Options& options) {
     if (host.presence == Presence::Active || is_expelled(host)) return false;
     if (host.votes || host.id == map.leader) return false;
     // A lost host waits for the others, and may come back until it gives up.
-    const Duration patience = host.presence == Presence::Leaving
-                                  ? options.election_timeout
-                                  : std::max(options.minority_timeout, options.lost_after);
-    return reports.has_been_silent(host.id, patience) && !holds_a_shard(map, host.id);
+    const Duration timeout = host.presence == Presence::Leaving
+                                 ? options.election_timeout
+                                 : std::max(options.minority_timeout, options.lost_after);
+    return reports.has_been_silent(host.id, timeout) && !holds_a_shard(map, host.id);
   });
   reports.forget_all_but(map);
 }

@@ -45,8 +45,8 @@ void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traff
     fastest = std::max(fastest, host.offer.bytes_per_second);
   }
   const std::size_t holders = std::set(map.shards.begin(), map.shards.end()).size();
-  const auto most = std::min<std::uint64_t>({suitable, map.max_shards, kMaxServerHosts});
-  if (suitable < kHostsToSpread || most <= holders || fastest == 0) return;
+  const auto max_holders = std::min<std::uint64_t>({suitable, map.max_shards, kMaxServerHosts});
+  if (suitable < kHostsToSpread || max_holders <= holders || fastest == 0) return;
 
   const double seconds = to_seconds(after.at - before.at);
   const double capacity = static_cast<double>(fastest) * static_cast<double>(holders) * seconds;
@@ -69,7 +69,7 @@ void LinkAdvice::judge(const ClusterMap& map, const Traffic& before, const Traff
                          fixed(100 * busy, 0),
                          " % of the time. To share its traffic, add "
                          "--set cluster.server_hosts=",
-                         fixed(std::min(needed, static_cast<double>(most)), 0)));
+                         fixed(std::min(needed, static_cast<double>(max_holders)), 0)));
 }
 
 }  // namespace paceline::core::agent

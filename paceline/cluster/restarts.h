@@ -15,8 +15,8 @@ inline constexpr int kSigTerm = 15;
 // grow. Kills from outside, as on a machine that is short of memory, have a larger budget.
 class Restarts {
  public:
-  // The process may crash `most` times in a row. With 0 it never restarts.
-  explicit Restarts(std::uint32_t most) : max_crashes_(most) {}
+  // The process may crash `max_crashes` times in a row. With 0 it never restarts.
+  explicit Restarts(std::uint32_t max_crashes) : max_crashes_(max_crashes) {}
 
   // `signal` has ended the process, or is 0. Returns when it restarts, or null if it does not.
   std::optional<Time> after_death(Time now, int signal);

@@ -8,7 +8,7 @@
 namespace paceline::core::agent {
 namespace {
 
-using WorkerState = WorkerReport::State;
+using ProcessState = WorkerReport::State;
 
 // Returns true if somebody has told the process to leave.
 bool has_left(const Child& child) { return child.ended->exit_code == to_int(ExitCode::Terminated); }
@@ -58,7 +58,7 @@ void Workers::match(const ClusterMap& map, bool leads, bool may_start) {
 void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
   const NodeId node = spawn.node;
   const Slot first_life{Restarts(parts_.options.restarts),
-                        {.node = node, .state = WorkerState::Returns}};
+                        {.node = node, .state = ProcessState::Returns}};
   Slot& slot = slots_.try_emplace(node, first_life).first->second;
   if (Child* const child = parts_.children.find(node)) {
     listen(slot, *child);
@@ -70,10 +70,10 @@ void Workers::keep(const ClusterMap& map, const Spawn& spawn, bool may_start) {
       parts_.children.tell(node, MainChanged{spawn.is_main});
     }
   }
-  if (slot.report.state != WorkerState::Returns || !may_start) return;
+  if (slot.report.state != ProcessState::Returns || !may_start) return;
   if (!parts_.turn.has_come(slot.due) || !parts_.children.is_free(node)) return;
   if (!has_turn(map, spawn)) return;
-  slot.report.state = WorkerState::Runs;
+  slot.report.state = ProcessState::Runs;
   parts_.children.spawn(spawn);
 }
 
@@ -136,7 +136,7 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   const std::optional<Time> due =
       is_in_order || !may_start ? std::nullopt : restart_time(slot, child);
   slot.due = due.value_or(Time{});
-  slot.report.state = due ? WorkerState::Returns : WorkerState::Gone;
+  slot.report.state = due ? ProcessState::Returns : ProcessState::Gone;
   const bool has_thrown = child.script_end.value_or(ExitCode::Ok) != ExitCode::Ok;
   slot.has_done_well = child.has_ended_well() ||
                        (child.stop && child.stop->exit_code == ExitCode::Ok && !has_thrown);
@@ -171,7 +171,7 @@ bool Workers::ends_the_run(const ClusterMap& map, const Slot& slot, const Child&
         "use the loader of paceline.prepare(model, optimizer, loader)";
   } else if (child.has_ended_well()) {
     end = end_of_healthy_script(child);
-  } else if (slot.report.state == WorkerState::Gone && child.ended->signal == 0 &&
+  } else if (slot.report.state == ProcessState::Gone && child.ended->signal == 0 &&
              !has_left(child) && !child.device_failure) {
     end.why = cat("the script has failed with exit code ", child.ended->exit_code);
     if (child.script_end == ExitCode::Ok) late_failure_ = end.why;
@@ -208,7 +208,7 @@ std::optional<Time> Workers::restart_time(Slot& slot, const Child& child) const 
 
 void Workers::add_to(HostReport& report) const {
   for (const auto& [node, slot] : slots_) {
-    if (slot.report.deaths > 0 || slot.report.state == WorkerState::Gone) {
+    if (slot.report.deaths > 0 || slot.report.state == ProcessState::Gone) {
       report.workers.push_back(slot.report);
     }
   }
@@ -218,7 +218,7 @@ void Workers::add_to(HostReport& report) const {
 void Workers::start_anew() {
   for (auto& [node, slot] : slots_) {
     parts_.children.dismiss(node);
-    if (!slot.is_refused) slot.report.state = WorkerState::Returns;
+    if (!slot.is_refused) slot.report.state = ProcessState::Returns;
   }
   script_end_.reset();
   late_failure_.reset();
@@ -245,7 +245,7 @@ std::optional<ExitCode> Workers::outcome() const {
   bool is_refused = false;
   for (const auto& [node, slot] : slots_) {
     if (node.role != Role::Worker) continue;
-    if (slot.report.state != WorkerState::Gone) return std::nullopt;
+    if (slot.report.state != ProcessState::Gone) return std::nullopt;
     is_refused |= slot.is_refused;
     if (code != ExitCode::Ok) code = slot.has_done_well ? ExitCode::Ok : ExitCode::Failed;
   }

@@ -152,8 +152,9 @@ struct Differences {
   std::vector<std::string> topics;
 };
 
-// Names at most `most` mismatches of each topic.
-Differences describe(std::span<const Mismatch> found, const Sides& sides, std::size_t most) {
+// Names at most `max_per_topic` mismatches of each topic.
+Differences describe(std::span<const Mismatch> found, const Sides& sides,
+                     std::size_t max_per_topic) {
   std::map<std::string, std::size_t> counts;  // By topic.
   std::set<std::tuple<std::string, std::string, std::string, std::vector<double>>> values;
   std::vector<std::string> sentences;
@@ -162,7 +163,8 @@ Differences describe(std::span<const Mismatch> found, const Sides& sides, std::s
     const auto numbers = first.value.empty() ? own.numbers : std::vector<double>();
     const bool is_new = values.emplace(own.topic, own.value, first.value, numbers).second;
     if (!is_new && own.topic != "versions" && own.topic != "model") continue;
-    if (++counts[own.topic] <= most) sentences.push_back(difference_text(own, first, sides));
+    if (++counts[own.topic] <= max_per_topic)
+      sentences.push_back(difference_text(own, first, sides));
   }
   std::vector<std::string> names;
   std::size_t all = 0;
@@ -268,7 +270,7 @@ Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
 
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
   const bool splits_alike = own.must_split == first.must_split &&
-                            (own.least == own.units) == (first.least == first.units);
+                            (own.min_part == own.units) == (first.min_part == first.units);
   if (!splits_alike) {
     return differs("its script asks for other split batches than the run's first one",
                    std::string(kSameScript));

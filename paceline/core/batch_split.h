@@ -11,7 +11,7 @@ namespace paceline::core {
 // from s * positions on in the run's stream. C++ workers and whole batches have one position.
 struct BatchSplit {
   std::uint64_t positions = 1;
-  std::uint64_t least = 1;  // Fewest positions in a part.
+  std::uint64_t min_part = 1;  // Fewest positions in a part.
 
   // Reads protocol::Join::start. Checkpoints and statistics have that text too.
   static BatchSplit of(const std::string& start);
@@ -19,7 +19,7 @@ struct BatchSplit {
   bool is_split() const { return positions > 1; }
   std::uint64_t parts(std::uint64_t workers) const;  // Fewer than `workers` in a small batch.
   // Returns the size of the part that begins at `begin`, where `free` positions follow each other.
-  // The part ends where an equal division would end one, and leaves no rest below `least`.
+  // The part ends where an equal division would end one, and leaves no rest below `min_part`.
   std::uint64_t part_size(std::uint64_t begin, std::uint64_t free, std::uint64_t workers) const;
   // Returns the size of a code's partitions. The last ones may be smaller, or empty.
   std::uint64_t partition_size(std::uint64_t partitions) const;

@@ -17,7 +17,7 @@ constexpr double kAboveOne = 1000;  // The factor if only one of the two is know
 constexpr double kReproduced = 10;
 // Lower bound for the usual norm of each measure. A run that begins with a trained model has seen
 // only tiny gradients, and the first changes of a warm-up are nearly 0.
-constexpr double kLeastUsual[] = {1, 1e-3};
+constexpr double kMinUsual[] = {1, 1e-3};
 constexpr double kLargest = std::numeric_limits<float>::max();
 constexpr std::uint32_t kStrikes = 3;
 constexpr Version kForgiveAfter = 10'000;
@@ -34,7 +34,7 @@ void GradientGuard::Peak::add(double norm) {
 double GradientGuard::usual(Measure measure) const {
   const Peak& peak = peaks_[static_cast<std::size_t>(measure)];
   if (peak.old == 0) return 0;
-  return std::max({peak.recent, 0.01 * peak.old, kLeastUsual[static_cast<std::size_t>(measure)]});
+  return std::max({peak.recent, 0.01 * peak.old, kMinUsual[static_cast<std::size_t>(measure)]});
 }
 
 std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const Push> pushes) {
@@ -47,7 +47,7 @@ std::optional<WorkerId> GradientGuard::screen(Measure measure, std::span<const P
     }
     const double before = usual(measure);
     const double reference =
-        std::max({others, before, kLeastUsual[static_cast<std::size_t>(measure)]});
+        std::max({others, before, kMinUsual[static_cast<std::size_t>(measure)]});
     const double factor = others > 0 && before > 0 ? kAboveBoth : kAboveOne;
     const bool is_outlier =
         std::isfinite(largest->norm)
@@ -93,13 +93,13 @@ double GradientGuard::limit() const {
 }
 
 double GradientGuard::limit_for(double assigned, double own) {
-  return assigned == kLargest && own > 0 ? kAboveOne * std::max(own, kLeastUsual[0]) : assigned;
+  return assigned == kLargest && own > 0 ? kAboveOne * std::max(own, kMinUsual[0]) : assigned;
 }
 
 void GradientGuard::refused(WorkerId worker, double norm) {
   if (!outlier_) {
-    const double least = std::isfinite(norm) ? kLeastUsual[0] : 0;
-    outlier_ = {worker, Measure::Gradient, norm, std::max(usual(Measure::Gradient), least)};
+    const double min_usual = std::isfinite(norm) ? kMinUsual[0] : 0;
+    outlier_ = {worker, Measure::Gradient, norm, std::max(usual(Measure::Gradient), min_usual)};
   } else {
     learn(Measure::Gradient, std::array{Push{worker, norm}});
   }

@@ -10,11 +10,11 @@
 namespace paceline::core {
 namespace {
 
-constexpr int kPatienceForWork = 10;  // In multiples of the patience, like the next constant.
-constexpr int kPatienceForScript = 20;
+constexpr int kTimeoutsForWork = 10;  // In multiples of the timeout, like the next constant.
+constexpr int kTimeoutsForScript = 20;
 constexpr int kHangOverLongestLoad = 10;
 constexpr int kHangOverStep = 20;
-constexpr std::uint32_t kMaxPatienceDoublings = 2;
+constexpr std::uint32_t kMaxTimeoutDoublings = 2;
 
 }  // namespace
 
@@ -27,7 +27,7 @@ std::optional<Failure> HangDetector::take(WorkerId worker,
   its.heard = now;
   its.is_waiting = activity.kind == Kind::Waiting;
   longest_load_ = std::max(longest_load_, duration_of(activity.longest_load_nanoseconds));
-  if (its.is_waiting || patience_ == Duration{}) return std::nullopt;
+  if (its.is_waiting || timeout_ == Duration{}) return std::nullopt;
 
   const Duration reported = duration_of(activity.nanoseconds);
   const Duration lasted = std::min(reported, now - its.heard_since);
@@ -71,18 +71,18 @@ HangDetector::Diagnosis HangDetector::judge_load(WorkerId worker, Duration laste
                                   kHangOverStep * stats_.workers[worker.value].compute);
   if (lasted <= usual) return Diagnosis::Healthy;
   if (is_first) {  // The loader may fill a buffer, or skip to its place in a stream.
-    if (idle > kPatienceForWork * patience_) return Diagnosis::Hung;
-    return lasted > kPatienceForScript * patience_ ? Diagnosis::Slow : Diagnosis::Healthy;
+    if (idle > kTimeoutsForWork * timeout_) return Diagnosis::Hung;
+    return lasted > kTimeoutsForScript * timeout_ ? Diagnosis::Slow : Diagnosis::Healthy;
   }
-  const int factor = 1 << std::min(watched_.at(worker).hangs, kMaxPatienceDoublings);
-  const bool is_hung = idle > factor * patience_ || lasted > kPatienceForWork * patience_;
+  const int factor = 1 << std::min(watched_.at(worker).hangs, kMaxTimeoutDoublings);
+  const bool is_hung = idle > factor * timeout_ || lasted > kTimeoutsForWork * timeout_;
   return is_hung ? Diagnosis::Hung : Diagnosis::Healthy;
 }
 
 // A worker that sits out waits anyway, also while the main script does what follows its training.
 HangDetector::Diagnosis HangDetector::judge_own_code(WorkerId worker, Duration lasted,
                                                      Duration idle) const {
-  const Duration limit = kPatienceForScript * patience_;
+  const Duration limit = kTimeoutsForScript * timeout_;
   if (lasted <= limit || stats_.phase != Phase::Training) return Diagnosis::Healthy;
   const bool others_wait = std::ranges::any_of(watched_, [&](const auto& each) {
     const WorkerStats::State state = stats_.workers[each.first.value].state;

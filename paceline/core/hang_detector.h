@@ -12,7 +12,7 @@
 namespace paceline::core {
 
 // Tells a script that hangs from one that works for long, by the ScriptActivity in its heartbeats.
-// The limits are multiples of `patience`:
+// The limits are multiples of `timeout`:
 //
 //                                                  idle             busy
 //   a load                                         1, restart       10, restart
@@ -24,9 +24,9 @@ namespace paceline::core {
 // Invariant: time without heartbeats counts as no hang, because a process may have been frozen.
 class HangDetector {
  public:
-  // With a `patience` of 0 it finds nothing. The references must outlive the object.
-  HangDetector(Duration patience, Outbox& out, RunStats& stats)
-      : patience_(patience), out_(out), stats_(stats) {}
+  // With a `timeout` of 0 it finds nothing. The references must outlive the object.
+  HangDetector(Duration timeout, Outbox& out, RunStats& stats)
+      : timeout_(timeout), out_(out), stats_(stats) {}
 
   // Takes the heartbeat of a worker that is in the run. If its script hangs, this raises an alert
   // and tells the worker to restart. It returns the failure once for each hang.
@@ -46,7 +46,7 @@ class HangDetector {
   Diagnosis judge_load(WorkerId worker, Duration lasted, Duration idle, bool is_first) const;
   Diagnosis judge_own_code(WorkerId worker, Duration lasted, Duration idle) const;
 
-  Duration patience_;
+  Duration timeout_;
   Outbox& out_;
   RunStats& stats_;
   Duration longest_load_{};

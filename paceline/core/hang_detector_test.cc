@@ -51,7 +51,7 @@ std::pair<std::int64_t, std::int64_t> diagnoses(const Pause& pause) {
   return found;
 }
 
-TEST(HangDetector, HasMorePatienceForAllThatMayBeWork) {
+TEST(HangDetector, HasALongerTimeoutForAllThatMayBeWork) {
   using Seconds = std::pair<std::int64_t, std::int64_t>;
   EXPECT_EQ(diagnoses({}), Seconds(31, 0));
   EXPECT_EQ(diagnoses({.is_idle = false}), Seconds(301, 0));

@@ -30,7 +30,7 @@
 namespace paceline::core {
 
 namespace ps {
-class PushMaker;  // parameter_server/push/push.h
+class GradientEncoder;  // parameter_server/push/push.h
 }
 
 // ---- inputs ----
@@ -180,7 +180,7 @@ struct SetTimer {
   Time at{};
 };
 
-// A worker asks the compute thread to call maker->make(). That computes the step's push.
+// A worker asks the compute thread to call encoder->make(). That computes the step's push.
 // The answer is GradientComputed.
 struct Compute {
   Step step = 0;
@@ -192,19 +192,19 @@ struct Compute {
   std::uint32_t gradients = 1;              // Number of gradients to compute, one after the other.
   std::vector<Payload> parameters;          // [shards]
   std::vector<protocol::Parameters> heads;  // The messages that brought `parameters`.
-  std::shared_ptr<ps::PushMaker> maker;
-  // A driver may set this. The maker calls it when a shard's payload is final from that byte on.
+  std::shared_ptr<ps::GradientEncoder> encoder;
+  // A driver may set this. The encoder calls it when a shard's payload is final from that byte on.
   std::function<void(std::uint32_t shard, Payload, std::size_t offset)> send_ahead = {};
   // [shards] The servers' own values, if they have sent those beside quantized `parameters`.
   std::vector<Payload> exact_parameters = {};
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
-// maker->more(). The answer is MoreComputed. A worker never asks while a gradient is being
+// encoder->more(). The answer is MoreComputed. A worker never asks while a gradient is being
 // computed.
 struct ComputeMore {
   std::uint32_t server = 0;
   protocol::Extend question;
-  std::shared_ptr<ps::PushMaker> maker;
+  std::shared_ptr<ps::GradientEncoder> encoder;
 };
 // A server asks its compute thread to call this. TimerId::Wake fires afterwards.
 struct Decode {

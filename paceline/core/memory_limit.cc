@@ -25,8 +25,8 @@ void lower_memory_limit(RunStats& stats, Outbox& out, const ProcessDied& died) {
   const WorkerId worker{died.node.index};
   if (!died.out_of_memory || worker.value >= stats.workers.size()) return;
   std::uint64_t& limit = stats.workers[worker.value].limit;
-  const std::uint64_t most = limit > 0 ? limit : batch_size(stats);
-  const std::uint64_t failed = *died.out_of_memory > 0 ? *died.out_of_memory : most;
+  const std::uint64_t max_samples = limit > 0 ? limit : batch_size(stats);
+  const std::uint64_t failed = *died.out_of_memory > 0 ? *died.out_of_memory : max_samples;
   std::string text = cat(name_of(stats, worker), " has run out of memory");
   if (died.returns && failed > 1) {
     limit = std::min(failed - failed / 2, limit > 0 ? limit : failed);

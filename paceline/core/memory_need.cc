@@ -12,7 +12,7 @@ constexpr std::uint64_t kProcessBytes = 80'000'000;
 
 // Bytes for each parameter.
 struct Copies {
-  double least = 0;
+  double minimum = 0;
   double peak = 0;
 };
 
@@ -21,7 +21,7 @@ struct Copies {
 Copies lockstep_copies(const HostLoad& load) {
   const double workers = load.workers;
   if (load.all_workers == 1) return {0, 4};
-  const double least = load.forces_sharing || (load.merges && load.own.weights > 0) ? 4 : 0;
+  const double minimum = load.forces_sharing || (load.merges && load.own.weights > 0) ? 4 : 0;
   const double peak = load.merges ? 16 : 12;
   constexpr double kAllocator = 4;  // A script's heap may keep a freed gradient beside the new one.
   // An aggregator holds a window of buckets. With two hosts the coordinator averages, and may hold
@@ -29,7 +29,7 @@ Copies lockstep_copies(const HostLoad& load) {
   const double averaging = load.hosts == 2 ? 4 * (load.all_workers - workers) : 2 * workers;
   // The leader's journal keeps six exact means for a late worker. Any host may come to lead.
   const double journal = load.merges ? 0 : 6 * 4;
-  return {workers * least, workers * (peak + kAllocator) + averaging + journal};
+  return {workers * minimum, workers * (peak + kAllocator) + averaging + journal};
 }
 
 // A worker may read the parameters in its server's memory, so they are not certain to count twice.
@@ -40,7 +40,7 @@ Copies policy_copies(const HostLoad& load) {
   // The servers also hold a snapshot and a push of each worker.
   const double servers = (state + 4 + 4.0 * load.all_workers) * load.server_share;
   const double checkpoint = state * load.server_share;  // The leader can collect these in files.
-  return {workers * worker.least + state * load.server_share,
+  return {workers * worker.minimum + state * load.server_share,
           workers * worker.peak + servers + checkpoint};
 }
 
@@ -73,7 +73,7 @@ MemoryNeed memory_need(const HostLoad& load) {
   // If the run chooses, one worker may train alone, possibly on another host.
   const bool may_sit_out = load.is_lockstep && !load.merges && !load.forces_sharing;
   const std::uint32_t training = !may_sit_out ? load.workers : load.hosts == 1 ? 1 : 0;
-  return {weights + training * load.own.training + bytes(copies.least),
+  return {weights + training * load.own.training + bytes(copies.minimum),
           weights + load.workers * load.own.training + bytes(copies.peak) + kProcessBytes};
 }
 
@@ -83,9 +83,9 @@ Result<std::string> judge_memory(const HostLoad& load, const MemoryRoom& room) {
   const auto text = [](std::uint64_t bytes) { return bytes_text(static_cast<double>(bytes)); };
   const std::string who = cat(load.workers, load.workers == 1 ? " worker" : " workers", " with ",
                               load.parameters, " parameters");
-  if (room.total > 0 && need.least > room.total) {
+  if (room.total > 0 && need.minimum > room.total) {
     return fail(Code::Refused,
-                cat("this machine needs at least ", text(need.least), " of memory for ", who,
+                cat("this machine needs at least ", text(need.minimum), " of memory for ", who,
                     ", and about ", text(need.peak), " at the peak. It has ", text(room.total),
                     ", of which ", text(room.free), " are free"),
                 way_out(load));

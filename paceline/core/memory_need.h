@@ -34,8 +34,8 @@ struct HostLoad {
 
 // Both numbers count bytes of all the host's processes. They leave out activations, data and code.
 struct MemoryNeed {
-  std::uint64_t least = 0;  // Fewest bytes with which the run can train as asked.
-  std::uint64_t peak = 0;   // Estimated bytes if all workers train, with checkpoints.
+  std::uint64_t minimum = 0;  // Fewest bytes with which the run can train as asked.
+  std::uint64_t peak = 0;     // Estimated bytes if all workers train, with checkpoints.
 };
 MemoryNeed memory_need(const HostLoad& load);
 

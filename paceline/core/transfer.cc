@@ -6,7 +6,7 @@
 namespace paceline::core {
 namespace {
 
-constexpr std::uint64_t kLeastWindowBytes = 4096;
+constexpr std::uint64_t kMinWindowBytes = 4096;
 
 }  // namespace
 
@@ -15,7 +15,7 @@ Sender::Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts,
     : to_(to),
       number_(number),
       parts_(std::move(parts)),
-      window_(std::clamp(window_bytes, kLeastWindowBytes, kWindowBytes)) {
+      window_(std::clamp(window_bytes, kMinWindowBytes, kWindowBytes)) {
   for (const Payload& part : parts_) size_ += size_of(part);
   fill_window(out);
 }

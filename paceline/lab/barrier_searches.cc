@@ -54,7 +54,7 @@ Superstep slide(Ends rows) {
   set.reserve(timeline.size());
   std::ptrdiff_t first = 0;
   std::vector<Point> best;
-  double least = std::numeric_limits<double>::infinity();
+  double min_wait = std::numeric_limits<double>::infinity();
   std::uint32_t lacking = std::numeric_limits<std::uint32_t>::max();
   for (const Point& point : timeline) {
     auto old = set.end();
@@ -70,8 +70,8 @@ Superstep slide(Ends rows) {
     set.push_back(point);
     if (std::ssize(set) - first < std::ssize(rows)) continue;
     const Point& earliest = set[static_cast<std::size_t>(first)];
-    if (point.end - earliest.end < least) {
-      least = point.end - earliest.end;
+    if (point.end - earliest.end < min_wait) {
+      min_wait = point.end - earliest.end;
       best.assign(set.begin() + first, set.end());
     }
     lacking = earliest.worker;

@@ -333,9 +333,9 @@ std::vector<WorkerSpec> workers_of(Fields& cluster, const sim::LinkOptions& netw
   if (workers.empty()) cluster.missing("workers", "give at least one, [{\"step\": 1.0}]");
   const auto joins = [](const WorkerSpec& each) { return each.presence.front().joins; };
   const double first = joins(std::ranges::min(workers, {}, joins));
-  if (from_seconds(first) < kPatience) return workers;
+  if (from_seconds(first) < kStartTimeout) return workers;
   cluster.wrong("workers",
-                cat("has nobody before ", first, " s, a run waits ", to_seconds(kPatience)),
+                cat("has nobody before ", first, " s, a run waits ", to_seconds(kStartTimeout)),
                 "let the first one join at 0");
 }
 

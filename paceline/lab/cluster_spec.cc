@@ -12,11 +12,11 @@ constexpr std::size_t kMaxPreemptions = 1'000'000;  // For all workers together.
 constexpr std::size_t kUsualPreemptions = 1000;  // Limit for one worker in a run of unknown length.
 constexpr double kLongestRun = 1e7;              // Seconds.
 
-std::vector<PresenceSpec> draw_presence(const PreemptionSpec& preempted, std::size_t most,
-                                        double until, Rng rng) {
+std::vector<PresenceSpec> draw_presence(const PreemptionSpec& preempted,
+                                        std::size_t max_preemptions, double until, Rng rng) {
   std::vector<PresenceSpec> presence{{}};
   const auto draw = [&](double mean) { return std::max(1e-3, -mean * std::log(1 - rng.unit())); };
-  for (std::size_t i = 0; i < most && presence.back().joins < until; ++i) {
+  for (std::size_t i = 0; i < max_preemptions && presence.back().joins < until; ++i) {
     PresenceSpec& stay = presence.back();
     const double leaves = stay.joins + draw(preempted.every);
     stay.leaves = leaves;
@@ -58,9 +58,10 @@ Time put(const ClusterSpec& cluster, sim::Scenario& scenario) {
   scenario.service_time = from_seconds(cluster.service_time);
   scenario.speeds.clear();
   const std::size_t share = kMaxPreemptions / cluster.workers.size();
-  const std::size_t most = scenario.stop_at ? share : std::min(share, kUsualPreemptions);
+  const std::size_t max_preemptions = scenario.stop_at ? share : std::min(share, kUsualPreemptions);
   // A run waits for its workers before stop_at begins to count.
-  const double until = scenario.stop_at ? to_seconds(*scenario.stop_at + kPatience) : kLongestRun;
+  const double until =
+      scenario.stop_at ? to_seconds(*scenario.stop_at + kStartTimeout) : kLongestRun;
   Time known_until = Time::max();
   bool is_late = false;
   for (std::uint32_t w = 0; w < cluster.workers.size(); ++w) {
@@ -79,7 +80,7 @@ Time put(const ClusterSpec& cluster, sim::Scenario& scenario) {
     const std::string& group = worker.preempted->group;
     const Rng rng = group.empty() ? Rng(scenario.seed).stream("preempted", w)
                                   : Rng(scenario.seed).stream(cat("preempted ", group));
-    const auto drawn = draw_presence(*worker.preempted, most, until, rng);
+    const auto drawn = draw_presence(*worker.preempted, max_preemptions, until, rng);
     put_presence(drawn, node, scenario);
     if (drawn.back().joins < until) {
       known_until = std::min(known_until, from_seconds(drawn.back().joins));

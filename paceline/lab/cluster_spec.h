@@ -52,7 +52,7 @@ struct ClusterSpec {
 
 inline constexpr std::uint32_t kMaxWorkers = 1'000'000;
 // Time after which a run starts without its missing workers, as with cluster.start_timeout.
-inline constexpr Duration kPatience = std::chrono::seconds(600);
+inline constexpr Duration kStartTimeout = std::chrono::seconds(600);
 
 // Returns the built-in clusters. docs/reference/cluster-file.md describes them and names their
 // sources.

@@ -50,21 +50,20 @@ std::uint32_t fewest_holders(const GradientCode& code) {
 // If the `s` workers that send most are missing, the other holders of a partition must still
 // determine its gradient (docs/explanation/low-rank.md, proposition 1). Returns null for an
 // approximate code, which need not give the exact sum.
-std::optional<std::uint64_t> least_share(const GradientCode& code, std::uint64_t numbers) {
+std::optional<std::uint64_t> min_share(const GradientCode& code, std::uint64_t numbers) {
   if (code.is_approximate()) return std::nullopt;
   return coding::component_length(numbers, fewest_holders(code) - code.shape().stragglers);
 }
 
 std::optional<std::uint64_t> lower_bound(const CodeQuestion& question) {
-  if (!question.rank) return least_share(*question.code, question.size);
+  if (!question.rank) return min_share(*question.code, question.size);
   const std::uint64_t rank = *question.rank;
-  return least_share(*question.code,
-                     rank * (question.layer->rows + question.layer->columns - rank));
+  return min_share(*question.code, rank * (question.layer->rows + question.layer->columns - rank));
 }
 
 // The code of Ye and Abbe reaches the bound for gradients of full rank.
 std::optional<std::uint64_t> numbers_ignoring_rank(const CodeQuestion& question) {
-  return question.rank ? least_share(*question.code, question.size) : std::nullopt;
+  return question.rank ? min_share(*question.code, question.size) : std::nullopt;
 }
 
 // Plain factors are the layer's input and output gradient for each sample. Each sample goes to
@@ -117,8 +116,8 @@ Speed measure(GradientCode& code, std::uint64_t size, const std::vector<std::uin
   std::uint32_t worker = 0;  // The worker with the highest load.
   while (code.partitions_of(worker).size() < shape.load) ++worker;
   const std::size_t held = shape.load;
-  const std::size_t most = kTimed / (held + 2 * survivors.size() + 2);
-  const auto count = static_cast<std::size_t>(std::min<std::uint64_t>(size, most));
+  const std::size_t max_count = kTimed / (held + 2 * survivors.size() + 2);
+  const auto count = static_cast<std::size_t>(std::min<std::uint64_t>(size, max_count));
   const std::size_t length = coding::component_length(count, shape.components);
   const std::vector<std::vector<float>> gradients(held, std::vector<float>(count, 0.5F));
   const std::vector<std::vector<float>> sent(survivors.size(), std::vector<float>(length, 0.25F));

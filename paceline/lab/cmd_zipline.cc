@@ -83,14 +83,14 @@ int compare_all(const std::vector<std::vector<double>>& rows, bool json) {
                {"cost"},
                {"always exact"}});
   Json all;
-  double least = 0;
+  double min_wait = 0;
   for (const BarrierSearch& search : barrier_searches()) {
     const Answer answer = solve(search, rows);
     const double wait = answer.superstep.wait;
-    if (all.empty()) least = wait;
+    if (all.empty()) min_wait = wait;
     all[search.name] = barrier_json(answer);
     table.add({search.name, to_text(answer.superstep.barrier), to_text(wait),
-               wait == least ? "yes" : "no", fixed(answer.compute_seconds * 1e3, 3), search.cost,
+               wait == min_wait ? "yes" : "no", fixed(answer.compute_seconds * 1e3, 3), search.cost,
                search.is_exact ? "yes" : "no"});
   }
   json ? print_json(all) : print(table.text());

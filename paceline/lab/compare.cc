@@ -200,7 +200,7 @@ class Job {
     } else {
       run.samples = kUnbounded;
       run.batch_size = splits() ? kPartsOfWorker * run.workers : 1;
-      run.timeouts.start = kPatience;
+      run.timeouts.start = kStartTimeout;
       scenario.dataset_size = kDataset;
     }
     run.seed = seed_;

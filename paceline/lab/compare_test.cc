@@ -156,8 +156,8 @@ TEST(Compare, TheHashIsOfTheLinesOfTheFirstSeed) {
 }
 
 // Returns the seconds that the report shows for a worker.
-double shown(const PolicyOutcome& policy, std::size_t worker, const char* occupation) {
-  return policy.history.at("status").at("workers").at(worker).at("seconds").at(occupation);
+double shown(const PolicyOutcome& policy, std::size_t worker, const char* state) {
+  return policy.history.at("status").at("workers").at(worker).at("seconds").at(state);
 }
 
 TEST(Compare, TheLanesAgreeWithTheMeasuredWaits) {

@@ -214,10 +214,10 @@ Result<Experiment> make_experiment(const SimArgs& args, const Laboratory& labora
   } else if (!args.steps && !args.seconds) {
     experiment.steps = kDefaultSteps;
   }
-  const std::uint64_t most = kMaxPushes / experiment.cluster.workers.size();
-  if (experiment.steps && *experiment.steps > most) {
+  const std::uint64_t max_steps = kMaxPushes / experiment.cluster.workers.size();
+  if (experiment.steps && *experiment.steps > max_steps) {
     return fail(Code::InvalidArgument, cat(*experiment.steps, " steps a worker are too many"),
-                cat("at most ", most, " for this cluster"), "--steps");
+                cat("at most ", max_steps, " for this cluster"), "--steps");
   }
   return experiment;
 }

@@ -12,7 +12,7 @@
 namespace paceline::lab {
 namespace lanes_test {
 
-using enum report::Occupation;
+using enum report::WorkerState;
 using std::chrono::milliseconds;
 
 constexpr double kStep = 1.6;  // Seconds for a batch at speed 1.
@@ -33,8 +33,8 @@ struct Watch {
         left_out[work.worker] += work.end - work.begin;
     };
   }
-  double seconds(std::uint32_t worker, report::Occupation occupation) const {
-    return lanes.totals(worker)[static_cast<std::size_t>(occupation)];
+  double seconds(std::uint32_t worker, report::WorkerState state) const {
+    return lanes.totals(worker)[static_cast<std::size_t>(state)];
   }
 
   report::Lanes lanes;

@@ -11,7 +11,7 @@ namespace {
 constexpr double kFramesOfRun = 512;  // Each bucket of the overview gets two.
 constexpr double kFramesOfPast = 64;  // A run may end long before its budget does.
 constexpr std::size_t kComparedSpans = 15'000;
-constexpr Duration kLeastPause = std::chrono::milliseconds(10);
+constexpr Duration kMinPause = std::chrono::milliseconds(10);
 
 }  // namespace
 
@@ -30,7 +30,7 @@ void SimObserver::see(Time now, const core::Input& input, const core::Outputs& o
   add_frame(seconds, stats);
   const double done = progress(seconds, stats);
   const double pause = seconds / std::max(kFramesOfPast, kFramesOfRun * done);
-  next_ = now + std::max(from_seconds(pause), kLeastPause);
+  next_ = now + std::max(from_seconds(pause), kMinPause);
 }
 
 report::Json SimObserver::finish(Time now, const core::RunStats& stats) {
@@ -90,7 +90,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
     Json& each = workers.emplace_back();
     each["rank"] = w;
     each["present"] = worker.state != core::WorkerStats::State::Out;
-    each["seconds"] = report::occupations_json(totals);
+    each["seconds"] = report::worker_states_json(totals);
     if (!ended_) continue;  // The page shows only the last status.
     each["steps"] = worker.steps;
     each["steps_per_second"] = per_second(worker.steps);
@@ -107,7 +107,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
           {"progress", progress(seconds, stats)},
           {"steps_per_second", per_second(steps)},
           {"samples_per_second", options_.is_trained ? per_second(stats.samples.applied) : Json()},
-          {"time", all > 0 ? report::occupations_json(time, 1 / all) : Json()},
+          {"time", all > 0 ? report::worker_states_json(time, 1 / all) : Json()},
           {"workers", std::move(workers)}};
 }
 

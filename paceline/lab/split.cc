@@ -158,7 +158,7 @@ class SourceLearner final : public sim::lockstep::Learner {
     drain(result.ended, stats);
     for (std::uint32_t w = 0; w < stats.workers.size(); ++w) {
       stats.workers[w].waited =
-          from_seconds(lanes_.totals(w)[static_cast<std::size_t>(report::Occupation::Waiting)]);
+          from_seconds(lanes_.totals(w)[static_cast<std::size_t>(report::WorkerState::Waiting)]);
     }
     stats = in_samples(stats);
     stats.pushes.barriers = barriers_;

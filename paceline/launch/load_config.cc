@@ -36,14 +36,14 @@ Status check_own_program(const store::RunSpec& config) {
 // A run that may grow only needs a code that exists for some number of workers.
 Result<std::unique_ptr<core::ps::GradientCode>> plan_code(const store::RunSpec& config,
                                                           Workers workers) {
-  constexpr std::uint32_t kMostNewcomers = 64;
+  constexpr std::uint32_t kMaxNewcomers = 64;
   const auto plan_with = [&](std::uint32_t more) {
     return core::ps::coded::library().plan(
         {config.code.scheme, config.cluster.workers + more, config.run.seed});
   };
   auto plan = plan_with(0);
   if (plan) return plan;
-  for (std::uint32_t more = 1; workers == Workers::MayGrow && more <= kMostNewcomers; ++more) {
+  for (std::uint32_t more = 1; workers == Workers::MayGrow && more <= kMaxNewcomers; ++more) {
     if (auto larger = plan_with(more)) return larger;
   }
   return fail(Code::InvalidArgument, plan.error().what, plan.error().fix, "code.scheme");

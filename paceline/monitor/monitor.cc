@@ -21,7 +21,7 @@ using report::Json;
 namespace {
 
 // Time for which a page counts as open, and end() waits for it. A page asks once a second.
-constexpr auto kPagePatience = std::chrono::seconds(3);
+constexpr auto kPageTimeout = std::chrono::seconds(3);
 constexpr auto kPageInterval = std::chrono::milliseconds(1200);
 
 Result<std::string> ask_run(const store::RunFolder& folder, const runtime::Request& request) {
@@ -98,10 +98,10 @@ void Monitor::end(const std::string& problem) {
   const MutexLock lock(mutex_);
   has_ended_ = true;
   if (!problem.empty()) problems_.push_back(problem);
-  if (!asked_at_ || now - *asked_at_ > kPagePatience) return;
+  if (!asked_at_ || now - *asked_at_ > kPageTimeout) return;
   // After the first page has asked, others may still follow.
   const auto until = [&]() PACELINE_REQUIRES(mutex_) {
-    return *asked_at_ < now ? now + kPagePatience : now + kPageInterval;
+    return *asked_at_ < now ? now + kPageTimeout : now + kPageInterval;
   };
   while (Steady::now() < until()) asked_.wait_until(mutex_, until());
 }

@@ -14,7 +14,7 @@ constexpr Duration kPollTimeout = std::chrono::seconds(8);
 constexpr Duration kHistoryTimeout = std::chrono::seconds(30);
 constexpr Duration kLastPollTimeout = std::chrono::milliseconds(500);
 constexpr Duration kPollInterval = std::chrono::seconds(1);
-constexpr std::size_t kMostAddresses = 8;
+constexpr std::size_t kMaxAddresses = 8;
 
 }  // namespace
 
@@ -57,7 +57,7 @@ void Poller::learn_hosts(const report::Json& status) {
   for (const report::Json& host : report::list(status, "hosts")) {
     const std::string address = report::text(host, "address");
     if (address.empty() || address == addresses_.front()) continue;
-    if (report::text(host, "presence") == "active" && addresses_.size() < kMostAddresses)
+    if (report::text(host, "presence") == "active" && addresses_.size() < kMaxAddresses)
       addresses_.push_back(address);
   }
 }

@@ -82,9 +82,9 @@ void TcpDialer::begin_attempt(const Tcp::endpoint& endpoint) {
   });
 }
 
-Async<> TcpDialer::wait(Duration at_most) {
+Async<> TcpDialer::wait(Duration max_wait) {
   ErrorCode ignored;
-  wake_.expires_after(at_most);
+  wake_.expires_after(max_wait);
   co_await wake_.async_wait(into(ignored));
 }
 

@@ -30,7 +30,7 @@ class TcpDialer : public std::enable_shared_from_this<TcpDialer> {
 
   Async<> resolve(const Address& to);
   void begin_attempt(const Tcp::endpoint& endpoint);
-  Async<> wait(Duration at_most);
+  Async<> wait(Duration max_wait);
   std::string why() const;
 
   Tcp::resolver resolver_;

@@ -10,8 +10,8 @@
 namespace paceline::net {
 namespace {
 
-constexpr Duration kMinPatience = std::chrono::seconds(1);
-constexpr Duration kMaxPatience = std::chrono::seconds(3);
+constexpr Duration kMinReplyTimeout = std::chrono::seconds(1);
+constexpr Duration kMaxReplyTimeout = std::chrono::seconds(3);
 constexpr Duration kRedialPause = std::chrono::milliseconds(100);
 constexpr Duration kMaxRedialPause = std::chrono::seconds(2);
 // Time without a dial that ends an outage. A dial to an overloaded host may succeed, and its
@@ -46,15 +46,14 @@ class Outbox {
 
 class Messenger::Channel : public std::enable_shared_from_this<Channel> {
  public:
-  Channel(TlsSocketPtr socket, Duration patience)
-      : socket_(std::move(socket)), patience_(patience) {
+  Channel(TlsSocketPtr socket, Duration timeout) : socket_(std::move(socket)), timeout_(timeout) {
     socket_->deadline().clear();
   }
 
   TlsSocket& socket() { return *socket_; }
   bool is_open() const { return !is_finishing_ && !socket_->is_closed(); }
   Steady::time_point heard_at() const { return heard_at_; }
-  bool seems_stale() const { return asked_at_ && Steady::now() - *asked_at_ > patience_; }
+  bool seems_stale() const { return asked_at_ && Steady::now() - *asked_at_ > timeout_; }
 
   void send(std::string packet) {
     if (!asked_at_) asked_at_ = Steady::now();
@@ -91,7 +90,7 @@ class Messenger::Channel : public std::enable_shared_from_this<Channel> {
   }
 
   TlsSocketPtr socket_;
-  Duration patience_;
+  Duration timeout_;
   Outbox outbox_;
   Steady::time_point heard_at_ = Steady::now();
   std::optional<Steady::time_point> asked_at_;  // Start of the wait for an acknowledgement.
@@ -179,7 +178,7 @@ Async<> Messenger::dial(ContactPtr contact) {
   }
   // Dialling takes two round trips, so it shows how slow the network is.
   const auto channel = std::make_shared<Channel>(
-      socket, std::clamp<Duration>(Steady::now() - began, kMinPatience, kMaxPatience));
+      socket, std::clamp<Duration>(Steady::now() - began, kMinReplyTimeout, kMaxReplyTimeout));
   contact->attach(contact->dialled, channel);
   co_await listen(contact, channel);
 }
@@ -187,7 +186,7 @@ Async<> Messenger::dial(ContactPtr contact) {
 Async<> Messenger::serve(HostId from, TlsSocketPtr socket) {
   const ContactPtr contact = contact_of(from);
   if (!contact) co_return;
-  const auto channel = std::make_shared<Channel>(socket, kMinPatience);
+  const auto channel = std::make_shared<Channel>(socket, kMinReplyTimeout);
   contact->attach(contact->accepted, channel);
   co_await listen(contact, channel);
 }

@@ -39,7 +39,7 @@ const os::SharedMemory* as_shared(const Memory& memory) {
 }  // namespace
 
 struct Pool::Core {
-  explicit Core(std::size_t most) : max_cached_bytes(most) {}
+  explicit Core(std::size_t max_bytes) : max_cached_bytes(max_bytes) {}
 
   // Returns cached memory of that size class, or null.
   Memory reuse(std::size_t size) PACELINE_EXCLUDES(mutex) {

@@ -352,9 +352,10 @@ void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
   if (!message) return connection.refuse(message.error().what);
   model_.note_received(peer, *message);
   if (const auto* bucket = std::get_if<protocol::PushBucket>(&*message)) {
-    const std::uint64_t most = protocol::max_payload_bytes(protocol::type_of(protocol::Push{}),
-                                                           options_.limits, model_.floats());
-    const Status added = connection.buckets_in().add(*bucket, frame.payload, most, setup_.pool);
+    const std::uint64_t max_bytes = protocol::max_payload_bytes(protocol::type_of(protocol::Push{}),
+                                                                options_.limits, model_.floats());
+    const Status added =
+        connection.buckets_in().add(*bucket, frame.payload, max_bytes, setup_.pool);
     if (!added) connection.refuse(added.error().what);
     return;
   }

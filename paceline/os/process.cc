@@ -269,19 +269,19 @@ pid_t child_above(pid_t pid) {
 
 void adopt_orphans() { prctl(PR_SET_CHILD_SUBREAPER, 1); }
 
-void end_descendants(Duration patience, const std::function<bool()>& is_forced) {
+void end_descendants(Duration timeout, const std::function<bool()>& is_forced) {
   constexpr Duration kAfterTerm = 500ms;
   constexpr Duration kGiveUp = 10s;  // A process that waits for a dead disk never ends.
   const auto begun = Clock::now();
   while (true) {
     while (reap()) {
     }
-    if (is_forced && is_forced()) patience = std::min(patience, Duration(Clock::now() - begun));
+    if (is_forced && is_forced()) timeout = std::min(timeout, Duration(Clock::now() - begun));
     const Duration waited = Clock::now() - begun;
-    if (!has_children() || waited > patience + kGiveUp) return;
-    if (waited >= patience) {
+    if (!has_children() || waited > timeout + kGiveUp) return;
+    if (waited >= timeout) {
       // The children of these processes become ours, and the next round ends them.
-      const int signal = waited < patience + kAfterTerm ? SIGTERM : SIGKILL;
+      const int signal = waited < timeout + kAfterTerm ? SIGTERM : SIGKILL;
       for (const ProcessInfo& each : all_processes()) {
         if (each.parent == getpid()) kill(each.pid, signal);
       }

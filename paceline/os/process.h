@@ -89,9 +89,9 @@ int child_above(int pid);
 
 // Makes this process the parent of every orphaned descendant, also of daemons.
 void adopt_orphans();
-// Ends every descendant of a process that adopts orphans. They get `patience` to exit, then
+// Ends every descendant of a process that adopts orphans. They get `timeout` to exit, then
 // SIGTERM, and half a second later SIGKILL. The wait ends early once `is_forced` returns true.
-void end_descendants(Duration patience, const std::function<bool()>& is_forced = {});
+void end_descendants(Duration timeout, const std::function<bool()>& is_forced = {});
 
 // Calls run(supervisor) in a child and returns its exit code. This process, the supervisor, only
 // waits. If the child is killed, the supervisor ends all processes that the child has left behind.

@@ -144,13 +144,13 @@ class LargeDraft final : public Draft {
 
 std::unique_ptr<Draft> make_large_draft(const std::string& folder, std::size_t size,
                                         std::function<Memory()> measure) {
-  MutablePayload memory = size < kLeastSpilled ? nullptr : map_private(size);
+  MutablePayload memory = size < kMinSpilled ? nullptr : map_private(size);
   if (!memory) return make_spilling_draft(folder, size);
   return std::make_unique<LargeDraft>(folder, std::move(memory), std::move(measure));
 }
 
 std::unique_ptr<Draft> make_spilling_draft(const std::string& folder, std::size_t size) {
-  Fd file = size < kLeastSpilled ? Fd() : open_unnamed(folder, size);
+  Fd file = size < kMinSpilled ? Fd() : open_unnamed(folder, size);
   if (!file.is_open()) return make_memory_draft(size);
   return std::make_unique<FileDraft>(std::move(file), size);
 }

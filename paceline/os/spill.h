@@ -11,7 +11,7 @@
 // Large payloads that are seldom read, such as replicas, lie in files if memory is short.
 namespace paceline::os {
 
-inline constexpr std::size_t kLeastSpilled = std::size_t{4} << 20U;  // bytes
+inline constexpr std::size_t kMinSpilled = std::size_t{4} << 20U;  // bytes
 
 // Returns a draft that writes to a file without a name, which the system removes with the last
 // handle. The file lies in `folder`, $TMPDIR or /var/tmp: the first of them that is on a local disk

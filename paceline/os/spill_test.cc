@@ -33,16 +33,16 @@ Payload numbered_pieces(std::unique_ptr<Draft> draft = make_spilling_draft(".", 
 
 // Returns the most memory that the process had meanwhile.
 std::size_t check_pieces(const Payload& payload) {
-  std::size_t most = 0;
+  std::size_t max_resident = 0;
   std::size_t index = 0;
   std::vector<std::byte> expected(kPiece);
   read_in_slices(payload, [&](std::span<const std::byte> bytes) {
     std::memset(expected.data(), static_cast<int>(index++), kPiece);
     EXPECT_EQ(std::memcmp(bytes.data(), expected.data(), kPiece), 0);
-    most = std::max(most, resident_bytes());
+    max_resident = std::max(max_resident, resident_bytes());
   });
   EXPECT_EQ(index, kPieces);
-  return most;
+  return max_resident;
 }
 
 TEST(Spill, ALargePayloadStaysOutOfMemoryWhileItIsWrittenAndRead) {

@@ -87,9 +87,9 @@ PseudoTerminal::~PseudoTerminal() {
   redirect(kStandardError, real_.get());
 }
 
-void PseudoTerminal::read_output(std::string& output, std::size_t most) {
+void PseudoTerminal::read_output(std::string& output, std::size_t max_bytes) {
   char bytes[4096];
-  while (output.size() < most) {
+  while (output.size() < max_bytes) {
     const ssize_t count = read(master_.get(), bytes, sizeof bytes);
     if (count <= 0) return;
     output.append(bytes, static_cast<std::size_t>(count));

@@ -37,7 +37,7 @@ class PseudoTerminal {
   Fd release() { return std::move(real_); }
 
   int output_fd() const { return master_.get(); }
-  void read_output(std::string& output, std::size_t most);  // Appends, and never waits.
+  void read_output(std::string& output, std::size_t max_bytes);  // Appends, and never waits.
   void write(std::string_view bytes);  // Drops the bytes if the terminal has closed.
   // Gives the pseudo-terminal the real one's size, and returns that.
   std::optional<TerminalSize> follow_size();

@@ -62,8 +62,8 @@ std::string by_library(const DecisionLine& line) {
 
 TEST(DecisionJson, IsWrittenAsALibraryWritesIt) {
   Rng rng(7);
-  const auto pushes = [&](std::uint64_t most) {
-    std::vector<PushId> some(rng.below(most + 1));
+  const auto pushes = [&](std::uint64_t max_count) {
+    std::vector<PushId> some(rng.below(max_count + 1));
     for (PushId& id : some) {
       id = {WorkerId{static_cast<std::uint32_t>(rng.next())}, rng.next() >> rng.below(64),
             rng.next() >> rng.below(64)};

@@ -20,12 +20,12 @@ std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uin
   std::vector<std::uint64_t> cuts{0};
   std::size_t at = 0;
   for (std::uint32_t s = 1; s < servers; ++s) {
-    const std::size_t least = at + 1;
-    const std::size_t most = tensors.size() - (servers - s);
+    const std::size_t min_end = at + 1;
+    const std::size_t max_end = tensors.size() - (servers - s);
     const auto above = std::ranges::lower_bound(ends, even[s]);
     at = static_cast<std::size_t>(above - ends.begin());
     if (at > 0 && even[s] - ends[at - 1] < ends[at] - even[s]) --at;  // the nearer one
-    at = std::clamp(at, least, most);
+    at = std::clamp(at, min_end, max_end);
     cuts.push_back(ends[at]);
   }
   cuts.push_back(ends.back());

@@ -64,10 +64,10 @@ Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> 
     return fail(Code::Corruption,
                 cat("a message of ", header.head_bytes, " bytes, more than ", limits.head_bytes));
   }
-  const std::uint64_t most = max_payload_bytes(header.type, limits, model_floats);
-  if (header.payload_bytes > most) {
+  const std::uint64_t max_bytes = max_payload_bytes(header.type, limits, model_floats);
+  if (header.payload_bytes > max_bytes) {
     return fail(Code::Corruption,
-                cat("a payload of ", header.payload_bytes, " bytes, more than ", most));
+                cat("a payload of ", header.payload_bytes, " bytes, more than ", max_bytes));
   }
   return header;
 }

@@ -18,9 +18,9 @@ namespace frame_test {
 // Counts what is asked of it; refuses to give more than it may.
 class CountingPool final : public BufferPool {
  public:
-  explicit CountingPool(std::size_t most = ~std::size_t{0}) : most_(most) {}
+  explicit CountingPool(std::size_t max_size = ~std::size_t{0}) : max_size_(max_size) {}
   MutablePayload take(std::size_t size) override {
-    if (size > most_) throw std::bad_alloc();
+    if (size > max_size_) throw std::bad_alloc();
     taken += size;
     return heap_.take(size);
   }
@@ -29,7 +29,7 @@ class CountingPool final : public BufferPool {
 
  private:
   HeapPool heap_;
-  std::size_t most_;
+  std::size_t max_size_;
 };
 
 struct Sent {
@@ -49,11 +49,11 @@ std::string text_of(std::span<const std::byte> bytes) {
   return {reinterpret_cast<const char*>(bytes.data()), bytes.size()};
 }
 
-// Reads at most `most` bytes of the stream; 0 at its end.
-std::size_t read_some(std::string_view& stream, FrameReader& reader, std::size_t most) {
+// Reads at most `max_bytes` bytes of the stream; 0 at its end.
+std::size_t read_some(std::string_view& stream, FrameReader& reader, std::size_t max_bytes) {
   const auto space = reader.space();
   EXPECT_FALSE(space.empty());
-  const std::size_t n = std::min({space.size(), stream.size(), most});
+  const std::size_t n = std::min({space.size(), stream.size(), max_bytes});
   std::memcpy(space.data(), stream.data(), n);
   reader.commit(n);
   stream.remove_prefix(n);
@@ -96,8 +96,8 @@ TEST(Frame, ReadsAnyStreamInAnyPieces) {
     HeapPool pool;
     FrameReader reader(Limits{}, pool);
     std::size_t seen = 0;
-    const std::size_t most = rng.chance(1, 5) ? 7 : std::size_t{1} << rng.below(20);
-    while (read_some(stream, reader, 1 + rng.below(most)) > 0) {
+    const std::size_t max_bytes = rng.chance(1, 5) ? 7 : std::size_t{1} << rng.below(20);
+    while (read_some(stream, reader, 1 + rng.below(max_bytes)) > 0) {
       for (;;) {
         auto frame = reader.next();
         ASSERT_TRUE(frame) << to_string(frame.error());

@@ -34,8 +34,8 @@ struct End {
   std::string said;
   std::optional<Error> error;
 
-  std::string step(std::size_t most) {
-    const std::size_t n = std::min({most, machine.wanted(), inbox.size()});
+  std::string step(std::size_t max_bytes) {
+    const std::size_t n = std::min({max_bytes, machine.wanted(), inbox.size()});
     auto outcome = machine.receive(bytes_of(std::string_view(inbox).substr(0, n)));
     inbox.erase(0, n);
     if (outcome.error && !error) error = outcome.error;
@@ -45,13 +45,13 @@ struct End {
 };
 
 // Lets both talk until neither has anything left to do. most: bytes handed over at once.
-void talk(End& initiator, End& acceptor, std::size_t most = 1000) {
+void talk(End& initiator, End& acceptor, std::size_t max_bytes = 1000) {
   const std::string hello = initiator.machine.begin();
   initiator.said += hello;
   acceptor.inbox += hello + acceptor.machine.begin();
   for (int i = 0; i < 1000; ++i) {
-    initiator.inbox += acceptor.step(most);
-    acceptor.inbox += initiator.step(most);
+    initiator.inbox += acceptor.step(max_bytes);
+    acceptor.inbox += initiator.step(max_bytes);
   }
 }
 
@@ -65,9 +65,9 @@ Pair pair(const HandshakeIdentity& from, NodeId wanted, const HandshakeIdentity&
 }
 
 TEST(Handshake, BothProveWhoTheyAreInAnyPieces) {
-  for (const std::size_t most : {1U, 7U, 1000U}) {
+  for (const std::size_t max_bytes : {1U, 7U, 1000U}) {
     auto [initiator, acceptor] = pair(identity(kWorker), kServer, identity(kServer));
-    talk(initiator, acceptor, most);
+    talk(initiator, acceptor, max_bytes);
     EXPECT_TRUE(initiator.machine.done());
     EXPECT_TRUE(acceptor.machine.done());
     EXPECT_EQ(initiator.machine.peer(), kServer);

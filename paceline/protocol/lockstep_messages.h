@@ -76,7 +76,7 @@ struct Enroll {
   std::vector<Tensor> tensors;
   std::string untrained;  // As in Join.
   std::uint64_t units = 1;
-  std::uint64_t least = 1;        // Fewest positions in a part. If `grain`, no part slices a batch.
+  std::uint64_t min_part = 1;     // Fewest positions in a part. If `grain`, no part slices a batch.
   std::uint64_t grain = 1;        // Positions in a micro-batch. Parts are multiples if possible.
   std::uint64_t capacity = 1;     // Most positions that the worker computes in one step.
   std::uint64_t epoch_steps = 0;  // 0 if the script draws its own data.
@@ -224,7 +224,7 @@ struct PartRule {
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
   AuditResult audit_result = AuditResult::None;
   bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
-  std::uint64_t min_part = 1;         // Fewest positions in a part, if more than Enroll::least.
+  std::uint64_t min_part = 1;         // Fewest positions in a part, if more than Enroll::min_part.
   bool operator==(const PartRule&) const = default;
 };
 

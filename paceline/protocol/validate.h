@@ -202,7 +202,7 @@ inline std::string_view validate(const ScriptPhase& phase) {
   return {};
 }
 inline std::string_view validate(const Enroll& enroll) {
-  for (const std::uint64_t size : {enroll.units, enroll.least, enroll.grain, enroll.capacity}) {
+  for (const std::uint64_t size : {enroll.units, enroll.min_part, enroll.grain, enroll.capacity}) {
     if (size == 0 || size > kMaxUnits) return "a batch that is empty or too large";
   }
   return require(enroll.bf16_share >= 0 && enroll.bf16_share <= 1, "a share outside 0 to 1");

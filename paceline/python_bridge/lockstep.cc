@@ -44,7 +44,7 @@ protocol::Enroll enroll_of(const json& description) {
                           .tensors = tensors_of(description),
                           .untrained = description.at("untrained"),
                           .units = description.at("units"),
-                          .least = description.at("least"),
+                          .min_part = description.at("least"),
                           .grain = description.at("grain"),
                           .capacity = description.at("capacity"),
                           .epoch_steps = description.at("epoch_steps"),

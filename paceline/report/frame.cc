@@ -46,8 +46,8 @@ Json valid_to_depth(const Json& json, int depth) {
 }
 
 template <typename T>
-std::span<const T> newest_of(const std::vector<T>& all, std::size_t most) {
-  return std::span(all).last(std::min(all.size(), most));
+std::span<const T> newest_of(const std::vector<T>& all, std::size_t max_count) {
+  return std::span(all).last(std::min(all.size(), max_count));
 }
 
 // JSON has no infinity and no NaN, so these travel as "inf", "-inf" and "nan".
@@ -66,10 +66,10 @@ std::optional<double> moment_of(const Json& json) {
   const auto seconds = as_number(json);
   return seconds && std::abs(*seconds) <= kMaxSeconds ? seconds : std::nullopt;
 }
-std::optional<std::uint64_t> count_of(const Json& json, std::uint64_t most) {
+std::optional<std::uint64_t> count_of(const Json& json, std::uint64_t max_count) {
   if (!json.is_number_unsigned() && !(json.is_number_integer() && json >= 0)) return {};
   const auto count = json.get<std::uint64_t>();
-  return count <= most ? std::optional(count) : std::nullopt;
+  return count <= max_count ? std::optional(count) : std::nullopt;
 }
 
 std::optional<Point> point_of(const Json& json) {
@@ -86,17 +86,16 @@ std::optional<Point> point_of(const Json& json) {
 std::optional<Span> span_of(const Json& json) {
   if (!json.is_array() || json.size() != 4) return {};
   const auto worker = count_of(json[0], UINT32_MAX);
-  const auto occupation = count_of(json[1], kOccupations - 1);
+  const auto state = count_of(json[1], kWorkerStates - 1);
   const auto begin = moment_of(json[2]);
   const auto end = moment_of(json[3]);
-  if (!worker || !occupation || !begin || !end || *end < *begin) return {};
-  return Span{static_cast<std::uint32_t>(*worker), static_cast<Occupation>(*occupation), *begin,
-              *end};
+  if (!worker || !state || !begin || !end || *end < *begin) return {};
+  return Span{static_cast<std::uint32_t>(*worker), static_cast<WorkerState>(*state), *begin, *end};
 }
 
 template <typename T, typename Read>
-bool read_all(const Json& json, std::size_t most, Read read, std::vector<T>& out) {
-  if (!json.is_array() || json.size() > most) return false;
+bool read_all(const Json& json, std::size_t max_count, Read read, std::vector<T>& out) {
+  if (!json.is_array() || json.size() > max_count) return false;
   for (const Json& item : json) {
     auto value = read(item);
     if (!value) return false;
@@ -128,7 +127,7 @@ Json to_json(const Frame& frame) {
   }
   Json spans = Json::array();
   for (const Span& span : newest_of(frame.spans, kMaxFrameSpans))
-    spans.push_back({span.worker, static_cast<unsigned>(span.occupation), span.begin, span.end});
+    spans.push_back({span.worker, static_cast<unsigned>(span.state), span.begin, span.end});
   Json barriers = Json::array();
   for (const double at : newest_of(frame.barriers, kMaxFrameSpans)) barriers.push_back(at);
   Json left_out = Json::array();

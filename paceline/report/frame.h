@@ -16,14 +16,14 @@ namespace paceline::report {
 
 // What a worker does at a given moment. A worker that sits out waits. A worker is late from the
 // moment at which the run goes on without it.
-enum class Occupation : std::uint8_t { Computing, Sending, Waiting, Away, Late, CatchingUp };
-inline constexpr std::size_t kOccupations = 6;
-inline constexpr const char* kOccupationNames[kOccupations] = {
+enum class WorkerState : std::uint8_t { Computing, Sending, Waiting, Away, Late, CatchingUp };
+inline constexpr std::size_t kWorkerStates = 6;
+inline constexpr const char* kWorkerStateNames[kWorkerStates] = {
     "computing", "sending", "waiting", "away", "late", "catching_up"};
 
 struct Span {
   std::uint32_t worker = 0;
-  Occupation occupation = Occupation::Away;  // Sending includes receiving.
+  WorkerState state = WorkerState::Away;  // Sending includes receiving.
   double begin = 0;
   double end = 0;
   bool operator==(const Span&) const = default;

@@ -123,7 +123,7 @@ void export_workers(const Json& status, Exposition& out) {
   }
   out.family("worker_time_seconds_total", "Time that the worker has spent in each state.");
   for (const auto& [worker, labels] : workers) {
-    for (const char* state : kOccupationNames)
+    for (const char* state : kWorkerStateNames)
       out.sample(number(field(*worker, "seconds"), state),
                  cat(labels, ',', label_text("state", state)));
   }

@@ -11,9 +11,9 @@ namespace {
 
 // Returns words such as "workers 1 and 2". It only counts the workers of a long list.
 std::string ranks_text(std::vector<std::string> ranks) {
-  constexpr std::size_t kMostNamed = 6;
+  constexpr std::size_t kMaxNamed = 6;
   if (ranks.empty()) return "the others";
-  if (ranks.size() > kMostNamed) return cat(ranks.size(), " workers");
+  if (ranks.size() > kMaxNamed) return cat(ranks.size(), " workers");
   const std::string last = ranks.back();
   ranks.pop_back();
   return ranks.empty() ? cat("worker ", last) : cat("workers ", join(ranks), " and ", last);

@@ -311,15 +311,15 @@ void align_cells(std::vector<std::vector<std::string>>& rows, std::size_t column
 
 // Returns a line for each machine. A run on one machine gets a line for each worker instead.
 std::vector<std::string> block_machines(const Json& status, const Window& window,
-                                        std::size_t most) {
+                                        std::size_t max_lines) {
   std::vector<WorkerGroup> groups = worker_groups(status, true);
   const bool by_machine = groups.size() > 1;
   if (!by_machine) groups = worker_groups(status, false);
   const std::size_t all = groups.size();
-  if (all > most) {
-    if (most < 2) return {};
+  if (all > max_lines) {
+    if (max_lines < 2) return {};
     std::stable_partition(groups.begin(), groups.end(), std::mem_fn(&WorkerGroup::has_alert));
-    groups.resize(most - 1);
+    groups.resize(max_lines - 1);
   }
   std::vector<std::vector<std::string>> rows;
   for (const WorkerGroup& group : groups) {
@@ -356,12 +356,13 @@ std::vector<std::string> block_machines(const Json& status, const Window& window
 }
 
 // Returns the newest active alerts. Their whole texts stand above the block.
-std::vector<std::string> block_alerts(const Json& status, const Window& window, std::size_t most) {
+std::vector<std::string> block_alerts(const Json& status, const Window& window,
+                                      std::size_t max_alerts) {
   std::vector<std::string> texts;
   for (const Json& alert : list(status, "alerts")) {
     if (field(alert, "active") == true) texts.push_back(text(alert, "text"));
   }
-  const std::size_t hidden = texts.size() - std::min(texts.size(), most);
+  const std::size_t hidden = texts.size() - std::min(texts.size(), max_alerts);
   std::vector<std::string> lines;
   for (std::size_t i = hidden; i < texts.size(); ++i) {
     const std::string more = i == hidden && hidden > 0 ? cat("(", hidden, " more) ") : "";
@@ -388,20 +389,20 @@ bool reports_alert(std::string_view notice, const Json& alert) {
 
 template <typename T>
 void remember_recent(std::deque<T>& recent, const T& entry) {
-  constexpr std::size_t kMost = 128;
-  if (recent.size() == kMost) recent.pop_front();
+  constexpr std::size_t kMaxRecent = 128;
+  if (recent.size() == kMaxRecent) recent.pop_front();
   recent.push_back(entry);
 }
 
 }  // namespace
 
 std::string progress_line(const Json& status) {
-  constexpr std::size_t kMostMachines = 8;
+  constexpr std::size_t kMaxMachines = 8;
   const std::vector<WorkerGroup> machines = worker_groups(status, true);
   std::vector<std::string> shares;
   for (const WorkerGroup& machine : machines) {
     if (!machine.share || machines.size() == 1) continue;
-    if (shares.size() == kMostMachines) {
+    if (shares.size() == kMaxMachines) {
       shares.emplace_back("...");
       break;
     }
@@ -437,7 +438,7 @@ std::string status_report(const Json& status) {
     metrics.push_back(metric_words(status, name.c_str()));
   }
   std::vector<std::string> shares;
-  for (const char* name : kOccupationNames) {
+  for (const char* name : kWorkerStateNames) {
     const std::optional<double> share = number(field(status, "time"), name);
     if (share > 0) shares.push_back(cat(state_words(name), " ", whole_percent(*share)));
   }
@@ -460,8 +461,8 @@ std::string status_report(const Json& status) {
 
 std::vector<std::string> status_block(const Json& status, std::string_view page,
                                       const Window& window) {
-  constexpr std::size_t kMostAlerts = 3;
-  constexpr std::size_t kMostMachines = 8;
+  constexpr std::size_t kMaxAlertsShown = 3;
+  constexpr std::size_t kMaxMachines = 8;
   // The parts get their rows in the order of their importance.
   std::size_t rows = window.rows / 2;
   const auto take = [&](std::string line) {
@@ -471,10 +472,10 @@ std::vector<std::string> status_block(const Json& status, std::string_view page,
   };
   std::vector<std::string> lines{take(block_headline(status, window)),
                                  take(block_metrics(status, window))};
-  const auto alerts = block_alerts(status, window, std::min(kMostAlerts, (rows + 1) / 2));
+  const auto alerts = block_alerts(status, window, std::min(kMaxAlertsShown, (rows + 1) / 2));
   rows -= alerts.size();
   const std::string address = take(BlockLine(window).add_cell(page, kSgrDim).str());
-  const auto machines = block_machines(status, window, std::min(kMostMachines, rows));
+  const auto machines = block_machines(status, window, std::min(kMaxMachines, rows));
   lines.insert(lines.end(), machines.begin(), machines.end());
   lines.insert(lines.end(), alerts.begin(), alerts.end());
   lines.push_back(address);

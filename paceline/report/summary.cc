@@ -239,16 +239,16 @@ std::string verdict_text(const Assessment& found, const core::RunStats& stats) {
 
 // Returns a line such as "2 workers trained 1200 steps in 45.2 s (shares of the work: 60 %, 40 %)".
 std::string work_text(const core::RunStats& stats, const Json& status) {
-  constexpr std::size_t kMostShares = 8;
+  constexpr std::size_t kMaxShares = 8;
   const std::size_t workers = stats.workers.size();
   double all = 0;
   for (const core::WorkerStats& worker : stats.workers)
     all += static_cast<double>(worker.applied.samples);
   // A worker does not count if its share shows as 0 %. It may have taken part only in an audit.
-  const double least = workers <= kMostShares ? 0.005 * all : 0;
+  const double min_samples = workers <= kMaxShares ? 0.005 * all : 0;
   std::size_t active = 0;
   for (const core::WorkerStats& worker : stats.workers) {
-    if (static_cast<double>(worker.applied.samples) > least) ++active;
+    if (static_cast<double>(worker.applied.samples) > min_samples) ++active;
   }
   const core::SampleCounts& counts = stats.samples;
   const auto batches =
@@ -260,7 +260,7 @@ std::string work_text(const core::RunStats& stats, const Json& status) {
                          workers == 1 ? " worker" : " workers", " trained ",
                          fixed(stats.lockstep ? batches / batches_per_step : batches, 0),
                          stats.lockstep ? " steps in " : " batches in ", fixed(seconds, 1), " s");
-  if (active > 1 && workers <= kMostShares && all > 0) {
+  if (active > 1 && workers <= kMaxShares && all > 0) {
     std::vector<std::string> shares;
     for (const core::WorkerStats& worker : stats.workers)
       shares.push_back(

@@ -41,14 +41,15 @@ Result<Json> ask_leader(std::string& address, const net::Credentials& credential
 // A busy machine delays a request, so the faster one of two counts. A time below `trivial` is
 // final.
 Result<double> seconds_for(const net::JoinToken& run, const AskHello& hello, double trivial = 0) {
-  double least = to_seconds(kDecision);
-  for (int tries = 0; tries == 0 || (tries == 1 && least >= trivial && least < 1); ++tries) {
+  double min_seconds = to_seconds(kDecision);
+  for (int tries = 0; tries == 0 || (tries == 1 && min_seconds >= trivial && min_seconds < 1);
+       ++tries) {
     const auto began = std::chrono::steady_clock::now();
     const auto answer = net::request(run.address, {run.token}, to_text(hello), kDecision);
     if (!answer) return fail(answer.error());
-    least = std::min(least, to_seconds(std::chrono::steady_clock::now() - began));
+    min_seconds = std::min(min_seconds, to_seconds(std::chrono::steady_clock::now() - began));
   }
-  return least;
+  return min_seconds;
 }
 
 // A host listens beyond the loopback only if the run does.

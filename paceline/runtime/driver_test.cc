@@ -429,7 +429,7 @@ core::Compute compute_of(Step step, BufferPool& pool) {
   return {.step = step,
           .count = 4,
           .batch = 4,
-          .maker = *core::ps::make_push_maker({.pool = &pool}, nullptr)};
+          .encoder = *core::ps::make_gradient_encoder({.pool = &pool}, nullptr)};
 }
 
 TEST(Driver, NothingReentersAndNothingFollowsAStop) {

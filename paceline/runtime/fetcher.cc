@@ -19,7 +19,7 @@ constexpr double kShareOfLink = 0.02;    // For the frames of all followers toge
 constexpr double kFetchesPerSecond = 8;  // For all unwatched hosts. Each costs a TLS handshake.
 constexpr double kLongestRestSeconds = 60;
 constexpr double kHandshakeBytes = 1500;
-constexpr std::uint64_t kLeastSpeedForHistory = 64'000;  // bytes a second
+constexpr std::uint64_t kMinSpeedForHistory = 64'000;  // bytes a second
 
 // A host measures its link when it joins, so the first host has no speed.
 std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Offer& other) {
@@ -120,7 +120,7 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const std::optional<Ranks> only = is_watched_ ? std::nullopt : source.only;
   // Without the history, the curves begin later. It has all workers.
   if (!only && std::exchange(needs_.history, false) &&
-      (speed == 0 || speed >= kLeastSpeedForHistory)) {
+      (speed == 0 || speed >= kMinSpeedForHistory)) {
     auto history = ask_host(source.address, credentials, AskHistory{}, timeout, stop);
     if (history && !history->contains("redirect")) {
       on_news_({.history = std::move(*history)});
@@ -141,13 +141,13 @@ Duration Fetcher::fetch(const Source& source, FrameReader& reader, Duration time
   const double rest =
       read.frames.empty() ? 0 : std::min(busy * followers_ / kShareOfLink, kLongestRestSeconds);
   if (!read.frames.empty()) needs_.batching &= lacks_batching(read.frames.back().status);
-  const Duration least =
+  const Duration min_pause =
       needs_.batching ? std::min(kFetchEvery, from_seconds(kLongPollPauseSeconds * followers_))
                       : std::max(kFetchEvery, from_seconds(rest));
   // A long poll spends most of its time waiting, and not on the link.
   const Duration on_link = request.awaits_batching ? from_seconds(busy) : took;
   const Duration turn = from_seconds(only && !needs_.batching ? followers_ / kFetchesPerSecond : 0);
-  const Duration pause = std::max({least, read.pause, 4 * on_link, turn});
+  const Duration pause = std::max({min_pause, read.pause, 4 * on_link, turn});
   News news{.frames = std::move(read.frames), .delay = std::max(pause - kFetchEvery, Duration{})};
   if (auto stats = parse_stats(report::text(*answer, "stats"))) {
     // Before the training, the next leader must know each choice that the coordinator makes.

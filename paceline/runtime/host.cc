@@ -36,7 +36,7 @@ namespace {
 namespace agent = core::agent;
 
 constexpr Duration kLookAround = std::chrono::milliseconds(200);
-constexpr Duration kLeastSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
+constexpr Duration kMinSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
 constexpr Duration kLookAtLogs = std::chrono::seconds(10);
 constexpr Duration kPieceTimeout = std::chrono::seconds(60);      // for one piece of a checkpoint
 constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C may arrive twice.
@@ -244,7 +244,7 @@ void Host::turn() {
 
 void Host::feed(const agent::Input& input) {
   if (exit_) return;
-  if (const Duration slept = os::time_slept() - slept_; slept > kLeastSleep) {
+  if (const Duration slept = os::time_slept() - slept_; slept > kMinSleep) {
     slept_ += slept;
     agent_.slept(now(), slept);
   }

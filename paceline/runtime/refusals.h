@@ -18,8 +18,8 @@ namespace paceline::runtime {
 class Refusals {
  public:
   void add(Time now, NodeId node, bool is_main, const std::string& why) {
-    constexpr std::size_t kMostReasons = 64;
-    if (why.empty() || entries_.size() >= kMostReasons) return;
+    constexpr std::size_t kMaxReasons = 64;
+    if (why.empty() || entries_.size() >= kMaxReasons) return;
     auto entry = std::ranges::find(entries_, why, &Entry::why);
     if (entry == entries_.end()) entry = entries_.insert(entry, {now, node, why});
     entry->is_main |= is_main;

@@ -14,7 +14,7 @@ namespace {
 constexpr auto kRescuerAnswers = std::chrono::seconds(10);
 constexpr auto kReplicaIsGiven = std::chrono::seconds(90);
 constexpr auto kScriptComesToRest = std::chrono::seconds(1);
-constexpr int kMeasurementsInPatience = 6;
+constexpr int kMeasurementsInTimeout = 6;
 // Threads that only poll or show a progress bar stay below both limits.
 constexpr double kBusyShareOfCore = 0.02;
 constexpr double kBusyBytesASecond = 16 << 10;
@@ -41,20 +41,20 @@ Watchdog::Kind Watchdog::mark(Kind kind) {
 
 // ---- the worker's loop ----
 
-void Watchdog::observe(const core::Input& input, core::Outputs& outputs, Duration patience,
+void Watchdog::observe(const core::Input& input, core::Outputs& outputs, Duration timeout,
                        const Log& log) {
   if (const auto* received = std::get_if<core::Received>(&input)) {
     const auto* order = std::get_if<protocol::Interrupt>(&received->message);
     if (order != nullptr && received->from == kCoordinator) interrupt(*order, log);
   }
-  if (patience == Duration{}) return;
+  if (timeout == Duration{}) return;
   for (core::Output& output : outputs) {
     auto* const send = std::get_if<core::Send>(&output);
     if (send == nullptr || send->to != kCoordinator) continue;
     if (auto* ping = std::get_if<protocol::Ping>(&send->message)) {
-      ping->activity = activity(patience / kMeasurementsInPatience);
+      ping->activity = activity(timeout / kMeasurementsInTimeout);
     } else if (auto* pong = std::get_if<protocol::Pong>(&send->message)) {
-      pong->activity = activity(patience / kMeasurementsInPatience);
+      pong->activity = activity(timeout / kMeasurementsInTimeout);
     }
   }
 }

@@ -46,7 +46,7 @@ class Watchdog {
 
   // ---- the worker's loop
   // Carries out an Interrupt in the input, and puts the activity into the heartbeats.
-  void observe(const core::Input& input, core::Outputs& outputs, Duration patience, const Log& log);
+  void observe(const core::Input& input, core::Outputs& outputs, Duration timeout, const Log& log);
 
   // ---- the rescuer
   bool await_interrupt() PACELINE_EXCLUDES(mutex_);  // True: the process is to restart.

@@ -296,7 +296,7 @@ TEST(Engine, AServerTakesOnePushAfterTheOther) {
               ElementsAre(DoubleNear(4.0 / 14, 1e-9), DoubleNear(4.0 / 14, 1e-9)));
 }
 
-// A server that is behind by more than a worker's patience is asked, and not given pushes twice.
+// A server that is behind by more than a worker's timeout is asked, and not given pushes twice.
 TEST(Engine, AQuestionWaitsBehindThePush) {
   TestScenario scenario = ideal("asp", {seconds(1), seconds(1), seconds(1), seconds(1)}, 40);
   scenario.service_time = seconds(1);

@@ -119,7 +119,7 @@ TEST_P(Faults, AShortPauseCostsNothingButTime) {
 }
 
 // It hears nobody while it is frozen itself, and blames nobody for it. A worker that was frozen for
-// longer than its own patience comes back instead of giving up.
+// longer than its own timeout comes back instead of giving up.
 TEST_P(Faults, WhoeverWasFrozenItselfDoesNotTakeTheOthersForDead) {
   TestScenario scenario = plain(GetParam());
   scenario.run.evaluation.enabled = true;

@@ -273,8 +273,9 @@ void Hosts::carry_out(Site site, agent::SendTo& send) {
   };
   const Ratio& faults = scenario_.agent_faults;
   for (int copies = happens(faults) ? 0 : happens(faults) ? 2 : 1; copies > 0; --copies) {
-    const Duration most = happens(faults) ? options_.election_timeout : options.jitter;
-    const Duration takes = network_.latency(site, *to) + Duration{rng_.between(0, most.count())};
+    const Duration max_delay = happens(faults) ? options_.election_timeout : options.jitter;
+    const Duration takes =
+        network_.latency(site, *to) + Duration{rng_.between(0, max_delay.count())};
     world_.plan(world_.now() + takes,
                 [this, site, to = *to, message = send.message] { arrive(site, to, message); });
   }

@@ -11,9 +11,9 @@ namespace {
 
 double nanoseconds_of(Duration duration) { return static_cast<double>(duration.count()); }
 
-Duration bounded(double nanoseconds, Duration most) {
+Duration bounded(double nanoseconds, Duration max_duration) {
   if (!(nanoseconds >= 1)) return Duration{1};  // This catches NaN too.
-  if (nanoseconds >= nanoseconds_of(most)) return most;
+  if (nanoseconds >= nanoseconds_of(max_duration)) return max_duration;
   return Duration{static_cast<std::int64_t>(nanoseconds + 0.5)};
 }
 
@@ -148,10 +148,10 @@ double StepClock::slowed_together(Time now) {
 
 // Draws the Poisson number of stalls in `work` nanoseconds.
 double StepClock::stalls_in(double work) {
-  constexpr double kMostDraws = 1000;
+  constexpr double kMaxDraws = 1000;
   if (speed_->stalls.every <= Duration{}) return 0;
   const double mean = work / nanoseconds_of(speed_->stalls.every);
-  if (mean > kMostDraws) return mean;
+  if (mean > kMaxDraws) return mean;
   double count = 0;
   double next = standard_exponential(rng_);
   while (next < mean) {

@@ -86,21 +86,21 @@ void Transfers::share() {
   }
   while (!open.empty()) {
     std::size_t narrow = loads_.size();
-    double least = kUnbounded;
+    double min_rate = kUnbounded;
     for (std::size_t i = 0; i < loads_.size(); ++i) {
       if (loads_[i].count == 0) continue;
       const double part = loads_[i].free / loads_[i].weight;  // rate per unit of weight
-      if (part < least) least = part, narrow = i;
+      if (part < min_rate) min_rate = part, narrow = i;
     }
     if (narrow == loads_.size()) return;  // The other transfers have no bound.
     std::erase_if(open, [&](Transfer* each) {
       const auto is_at = [&](const End& end) { return end.rate != 0 && end.index == narrow; };
       if (!is_at(each->ends[0]) && !is_at(each->ends[1])) return false;
-      each->rate = std::max(least * each->weight, 1e-3);
+      each->rate = std::max(min_rate * each->weight, 1e-3);
       for (const End& end : each->ends) {
         if (end.rate == 0) continue;
         Load& load = loads_[end.index];
-        load.free = std::max(0.0, load.free - least * each->weight);
+        load.free = std::max(0.0, load.free - min_rate * each->weight);
         load.weight = --load.count == 0 ? 0 : load.weight - each->weight;
       }
       return true;

@@ -67,7 +67,7 @@ bool audit(const sync::Batching& batch, std::uint64_t& attempts) {
 int main(int count, char** words) {
   if (count != 3) return 2;
   const paceline::sync::Batching batch{
-      .samples = std::stoull(words[1]), .least = std::stoull(words[2]), .prefers_pairs = true};
+      .samples = std::stoull(words[1]), .min_part = std::stoull(words[2]), .prefers_pairs = true};
   std::uint64_t attempts = 0;
   while (paceline::core::lockstep::audit(batch, attempts)) {
   }

@@ -63,8 +63,8 @@ class HostsDrawer {
 
  private:
   bool one_in(std::uint64_t n) { return rng_.chance(1, n); }
-  std::uint64_t some(std::uint64_t most) { return one_in(2) ? 0 : 1 + rng_.below(most); }
-  Duration up_to(Duration most) { return Duration{rng_.between(0, most.count())}; }
+  std::uint64_t some(std::uint64_t max_value) { return one_in(2) ? 0 : 1 + rng_.below(max_value); }
+  Duration up_to(Duration max_value) { return Duration{rng_.between(0, max_value.count())}; }
   Site a_site() { return static_cast<Site>(rng_.below(scenario_.hosts.size())); }
   Site a_machine() { return static_cast<Site>(rng_.below(scenario_.run.workers)); }
   // A fault often hits while the run recovers from the one before.
@@ -166,12 +166,12 @@ class HostsDrawer {
 };
 
 // The policy and the optimizer are drawn as for one host. The model and the budget are tiny.
-TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration least) {
+TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration min_length) {
   const TestScenario drawn = draw_sound_workers(seed);
   Rng rng = Rng(seed).stream("run on hosts");
   TestScenario scenario{
       {.seed = seed, .policy = drawn.policy, .run = drawn.run, .parameter_count = 12}};
-  const Duration length = least + Duration{rng.between(0, Duration(seconds(20)).count())};
+  const Duration length = min_length + Duration{rng.between(0, Duration(seconds(20)).count())};
   add(scenario, length);
   scenario.limit = std::chrono::minutes(30);
   core::ps::CoordinatorOptions& run = scenario.run;
@@ -217,7 +217,9 @@ TestScenario draw_reboots(std::uint64_t seed) {
 
 TestScenario draw_freezes(std::uint64_t seed) {
   Rng rng = Rng(seed).stream("freezes");
-  const auto up_to = [&](Duration most) { return Duration{rng.between(0, most.count())}; };
+  const auto up_to = [&](Duration max_value) {
+    return Duration{rng.between(0, max_value.count())};
+  };
   const std::uint64_t s = 1 + rng.below(2);
   const auto hosts = static_cast<Site>(2 * s + 1 + rng.below(3));  // A majority remains.
   TestScenario scenario{{.seed = seed, .parameter_count = 12}};

@@ -67,8 +67,8 @@ PACELINE_STRUCT(HostSpec, workers, is_reachable, joins, link, reboot_of)
 PACELINE_STRUCT(HostCut, from, to, begin, end)
 PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
 PACELINE_STRUCT(BadWorker, worker, from, steps, factor)
-PACELINE_STRUCT(ScriptOptions, reads_ahead, patience, epochs, max_steps, breaks_after, optimizer,
-                lr, positions)
+PACELINE_STRUCT(ScriptOptions, reads_ahead, timeout, epochs, max_steps, breaks_after, optimizer, lr,
+                positions)
 PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size, script,
                 speeds, step_floor, evaluation, retry, give_up, start_within, start_at, hosts,
                 host_cuts, host_faults, agent_faults, agent, network, cuts, faults, bad_worker,
@@ -76,7 +76,7 @@ PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, datas
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)
-PACELINE_STRUCT(lockstep::Program, units, least, grain, steps, epoch_steps, names_last_step,
+PACELINE_STRUCT(lockstep::Program, units, min_part, grain, steps, epoch_steps, names_last_step,
                 breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
                 spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,
                 multiple, sets_seed, validates_every, main_stops_at, can_add_dry_runs, effort,

@@ -59,7 +59,7 @@ struct ScriptOptions {
   std::uint64_t reads_ahead = 0;  // Batches that the loader reads before they are trained.
   // Longest wait of a script with a `for` loop for its loader. One that calls next() waits for
   // ever.
-  std::optional<Duration> patience = {};
+  std::optional<Duration> timeout = {};
   std::uint64_t epochs = 1;
   std::uint64_t max_steps = 0;  // Steps of all scripts together. 0 sets no limit.
   // Own batches after which each worker's script leaves its loop, without telling anybody before.

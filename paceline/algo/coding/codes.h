@@ -57,10 +57,10 @@ Made make_ye_abbe(Options& options, std::uint32_t workers, std::uint64_t seed);
 // and m = d - s as on any placement. A very slow worker may hold nothing.
 Made make_heterogeneous(Options& options, std::uint32_t workers, std::uint64_t seed);
 
-// Splits `total` in proportion to `speeds` (> 0), and gives no worker more than `most`. Ties go to
-// the lower id. `total` is at most most * speeds.size().
+// Splits `total` in proportion to `speeds` (> 0), and gives no worker more than `max_load`. Ties go
+// to the lower id. `total` is at most max_load * speeds.size().
 std::vector<std::uint32_t> proportional(const std::vector<double>& speeds, std::uint32_t total,
-                                        std::uint32_t most);
+                                        std::uint32_t max_load);
 
 // Makes an approximate code: any n - s workers give an estimate of the sum, for any d. Each worker
 // sends the plain sum of its d partitions.

@@ -70,12 +70,12 @@ TEST_P(EveryCode, HasTheLoadThatItNames) {
   const auto code = make(GetParam().spec, GetParam().workers);
   const CodeShape& shape = code->shape();
   std::vector<std::uint32_t> holders(shape.partitions);
-  std::uint32_t most = 0;
+  std::uint32_t max_load = 0;
   for (std::uint32_t w = 0; w < shape.workers; ++w) {
-    most = std::max(most, static_cast<std::uint32_t>(code->partitions_of(w).size()));
+    max_load = std::max(max_load, static_cast<std::uint32_t>(code->partitions_of(w).size()));
     for (const std::uint32_t p : code->partitions_of(w)) ++holders[p];
   }
-  EXPECT_EQ(most, shape.load);
+  EXPECT_EQ(max_load, shape.load);
   EXPECT_GE(std::ranges::min(holders), shape.stragglers + shape.components);
 }
 

@@ -131,9 +131,9 @@ Eigen::MatrixXd encode_matrix(const GradientCode& code) {
   return matrix;
 }
 
-std::vector<Missing> sets_to_try(const CodeShape& shape, std::uint32_t most, const Rng& rng) {
+std::vector<Missing> sets_to_try(const CodeShape& shape, std::uint32_t max_sets, const Rng& rng) {
   const double each = std::pow(shape.stragglers + 1, 3);
-  const double limit = std::min<double>(most, kMaxWork / 10 / each);
+  const double limit = std::min<double>(max_sets, kMaxWork / 10 / each);
   return missing_sets(shape.workers, shape.stragglers, static_cast<std::size_t>(limit),
                       rng.stream("sets"));
 }
@@ -142,17 +142,17 @@ std::unique_ptr<LinearCode> best_of(
     std::uint32_t draws, const Rng& rng,
     const std::function<std::unique_ptr<LinearCode>(std::uint32_t draw, Rng rng)>& draw) {
   std::unique_ptr<LinearCode> best;
-  double least = INFINITY;
+  double min_worst = INFINITY;
   std::vector<Missing> sample;
   for (std::uint32_t i = 0; i < draws; ++i) {
     std::unique_ptr<LinearCode> drawn = draw(i, rng.stream("draw", i));
     if (!drawn) continue;
     if (sample.empty()) sample = sets_to_try(drawn->shape(), kSample, rng);
-    const double worst = drawn->worst_over(sample, least);
-    if (best && worst >= least) continue;
+    const double worst = drawn->worst_over(sample, min_worst);
+    if (best && worst >= min_worst) continue;
     best = std::move(drawn);
-    least = worst;
-    if (least <= kGoodEnough) break;
+    min_worst = worst;
+    if (min_worst <= kGoodEnough) break;
   }
   if (best) {
     const auto sets = sets_to_try(best->shape(), kThorough, rng);
@@ -161,8 +161,8 @@ std::unique_ptr<LinearCode> best_of(
   return best;
 }
 
-std::uint32_t draws_of(double work, std::uint32_t most) {
-  return static_cast<std::uint32_t>(std::clamp<double>(kMaxWork / 4 / work, 1, most));
+std::uint32_t draws_of(double work, std::uint32_t max_draws) {
+  return static_cast<std::uint32_t>(std::clamp<double>(kMaxWork / 4 / work, 1, max_draws));
 }
 
 std::string times(double amplification) {

@@ -63,9 +63,9 @@ Eigen::MatrixXd encode_matrix(const GradientCode& code);
 // all workers answer.
 Dual dual_of(const Eigen::MatrixXd& encode, std::uint32_t components);
 
-// Returns all sets of s missing workers, or a sample of up to `most` sets. The sample is smaller if
-// each set is expensive. It always includes the runs of neighbours.
-std::vector<Missing> sets_to_try(const CodeShape& shape, std::uint32_t most, const Rng& rng);
+// Returns all sets of s missing workers, or a sample of up to `max_sets` sets. The sample is
+// smaller if each set is expensive. It always includes the runs of neighbours.
+std::vector<Missing> sets_to_try(const CodeShape& shape, std::uint32_t max_sets, const Rng& rng);
 // Most survivor sets on which we check a code before we use it.
 inline constexpr std::uint32_t kThorough = 10000;
 
@@ -88,8 +88,8 @@ std::string grouped_instead(const CodeShape& shape);
 
 // Most multiplications for making a code: a second or two.
 inline constexpr double kMaxWork = 1e9;
-// Returns how many draws to make: `most`, or fewer if each draw is expensive.
-std::uint32_t draws_of(double work, std::uint32_t most);
+// Returns how many draws to make: `max_draws`, or fewer if each draw is expensive.
+std::uint32_t draws_of(double work, std::uint32_t max_draws);
 
 // Keeps the float32 rounding (6e-8) at 2.4e-4, so that a decoded sum stays within 1e-3.
 inline constexpr double kMaxAmplification = 4000;

@@ -77,15 +77,15 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
 }
 
 Status check_rank(const LowRankOptions& options, std::span<const TensorShape> tensors) {
-  std::uint64_t most = 0;
+  std::uint64_t max_rank = 0;
   for (const TensorShape& tensor : tensors) {
-    if (tensor.columns > 1) most = std::max(most, std::min(tensor.rows, tensor.columns));
+    if (tensor.columns > 1) max_rank = std::max(max_rank, std::min(tensor.rows, tensor.columns));
   }
-  if (most == 0 || options.rank.value_or(1) <= most) return {};
+  if (max_rank == 0 || options.rank.value_or(1) <= max_rank) return {};
   return fail(Code::InvalidArgument,
-              cat("rank=", *options.rank, " is above that of every layer of this model: ", most,
+              cat("rank=", *options.rank, " is above that of every layer of this model: ", max_rank,
                   " at most"),
-              cat("take rank=auto, or one from 1 to ", most));
+              cat("take rank=auto, or one from 1 to ", max_rank));
 }
 
 std::optional<std::string> no_saving_warning(std::span<const Tensor> tensors,

@@ -12,7 +12,7 @@ namespace {
 
 constexpr std::size_t kStripTiles = 16;  // The choices of a strip stay in the cache.
 constexpr std::size_t kCacheLine = 64;
-constexpr float kLeastScale = 1e-30F;  // Some devices have no subnormal numbers.
+constexpr float kMinScale = 1e-30F;  // Some devices have no subnormal numbers.
 
 // Points to the value and the row that each lane of a group has chosen.
 struct Choices {
@@ -69,7 +69,7 @@ void encode(const float* __restrict values, const std::int32_t* __restrict rows,
             std::int32_t levels, float limit, std::byte* __restrict block) {
   const auto top = static_cast<float>(levels);
   const float largest = std::min(largest_magnitude({values, kLanes}), limit);
-  const float scale = rounded(std::max(largest * (1 / top), kLeastScale), 16);
+  const float scale = rounded(std::max(largest * (1 / top), kMinScale), 16);
   const auto stored = static_cast<std::uint16_t>(bits_of(scale) >> 16U);
   std::memcpy(block + kLanes, &stored, sizeof stored);
   for (std::size_t i = 0; i < kLanes; ++i) {
@@ -288,7 +288,7 @@ Magnitude measure(Shape shape, std::span<const std::byte> blocks) {
     std::uint16_t stored = 0;
     std::memcpy(&stored, &blocks[kLanes], sizeof stored);
     const float scale = float_of((stored & 0x7fffU) << 16U);
-    if (scale < 2 * kLeastScale) continue;  // Zeros have that scale.
+    if (scale < 2 * kMinScale) continue;  // Zeros have that scale.
     const float largest = static_cast<float>(levels) * scale;
     found.largest = std::max(found.largest, std::isnan(largest) ? HUGE_VALF : largest);
     found.squares += static_cast<double>(largest) * largest;

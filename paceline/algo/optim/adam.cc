@@ -46,7 +46,7 @@ void Adam::begin(float lr, const Backdating& backdating) {
               .eps = static_cast<float>(config_.eps)};
   if (!is_decoupled) return;
   const double decay = deferred_decay + lr * config_.weight_decay;
-  if (decay >= kLeastDecay) factors_.shrink = static_cast<float>(1 - decay);
+  if (decay >= kMinDecay) factors_.shrink = static_cast<float>(1 - decay);
   deferred_decay = static_cast<float>(decay - (1 - static_cast<double>(factors_.shrink)));
 }
 

@@ -25,7 +25,7 @@
 //
 // Deviation: a rate of 1e-5 and a decay of 0.01 shrink a weight by 1e-7 of itself per step. Floats
 // are too coarse for that. So adamw accumulates the decay of several steps and applies it when it
-// reaches kLeastDecay. A weight with a gradient of 0 then shrinks by the right amount within 0.4 %,
+// reaches kMinDecay. A weight with a gradient of 0 then shrinks by the right amount within 0.4 %,
 // however small the steps are. adam does not need this, because its decay is part of the gradient,
 // which is scaled up.
 namespace paceline::optim {
@@ -36,7 +36,7 @@ class Adam final : public Optimizer {
   Adam(const OptimizerConfig& config, std::size_t size);
 
   // 128 times the relative value of a weight's last bit.
-  static constexpr double kLeastDecay = 0x1p-16;
+  static constexpr double kMinDecay = 0x1p-16;
 
   void set_config(const OptimizerConfig& config) override { config_ = config; }
   void begin(float lr, const Backdating& backdating = {}) override;

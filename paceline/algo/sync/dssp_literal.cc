@@ -55,8 +55,8 @@ Step LiteralDSSP::grant(WorkerId worker, std::string& why) {
   return extra;
 }
 
-Step dssp_extra_steps(const Pace& fast, const Pace& slow, Step most) {
-  const auto last = static_cast<std::int64_t>(most);
+Step dssp_extra_steps(const Pace& fast, const Pace& slow, Step max_extra) {
+  const auto last = static_cast<std::int64_t>(max_extra);
   // An overdue push is expected now.
   const Time next = std::max(fast.last, slow.last + slow.interval);
   std::pair<Duration, std::int64_t> best{Duration::max(), 0};  // distance, extra steps

@@ -16,10 +16,10 @@ struct Pace {
   Duration interval{};
 };
 
-// Implements the paper's Algorithm 2. Returns the number of extra steps, at most `most`, that stops
-// the fast worker as close as possible to one of the slow worker's next most + 1 pushes. The
-// current time is fast.last. Requires most <= kMaxAhead. Cost: O(most).
-Step dssp_extra_steps(const Pace& fast, const Pace& slow, Step most);
+// Implements the paper's Algorithm 2. Returns the number of extra steps, at most `max_extra`, that
+// stops the fast worker as close as possible to one of the slow worker's next max_extra + 1 pushes.
+// The current time is fast.last. Requires most <= kMaxAhead. Cost: O(most).
+Step dssp_extra_steps(const Pace& fast, const Pace& slow, Step max_extra);
 
 // Dynamic Stale Synchronous Parallel works like SSP(low), but it may grant the fastest worker extra
 // steps above `low`. It chooses their number so that the worker stops about when the slowest worker

@@ -243,9 +243,9 @@ class ClockOracle : public Oracle {
     return start_.at(w) + static_cast<std::int64_t>(pushes(w, last('J', w)));
   }
   std::int64_t slowest_clock() const {
-    std::int64_t least = INT64_MAX;
-    for (const WorkerId w : all_in()) least = std::min(least, clock(w));
-    return least;
+    std::int64_t min_clock = INT64_MAX;
+    for (const WorkerId w : all_in()) min_clock = std::min(min_clock, clock(w));
+    return min_clock;
   }
   std::int64_t gap(WorkerId w) const { return clock(w) - slowest_clock(); }
   std::int64_t last_push(WorkerId w) const { return at(std::max(last('P', w), last('J', w))); }

@@ -21,7 +21,7 @@ double lower_median(std::vector<double> values) {
 bool are_close(std::uint64_t a, std::uint64_t b) { return 3 * std::max(a, b) < 4 * std::min(a, b); }
 
 // Each worker takes as many grains as it computes by the deadline. If the batch has no room for
-// the least parts of all, only the largest parts count. `least` is a multiple of `grain`.
+// the least parts of all, only the largest parts count. `min_part` is a multiple of `grain`.
 std::vector<std::uint64_t> fill_until(double deadline, const Batching& batch,
                                       std::span<const Capability> workers) {
   std::vector<std::uint64_t> parts;
@@ -29,13 +29,13 @@ std::vector<std::uint64_t> fill_until(double deadline, const Batching& batch,
     const double fits = std::clamp((deadline - worker.time.fixed) / worker.time.per_sample, 0.0,
                                    static_cast<double>(std::min(worker.capacity, batch.samples)));
     const std::uint64_t part = static_cast<std::uint64_t>(fits) / batch.grain * batch.grain;
-    parts.push_back(part >= batch.least ? part : 0);
+    parts.push_back(part >= batch.min_part ? part : 0);
   }
-  const std::uint64_t most = batch.samples / batch.least;
-  if (most >= parts.size()) return parts;
+  const std::uint64_t max_parts = batch.samples / batch.min_part;
+  if (max_parts >= parts.size()) return parts;
   std::vector<std::size_t> order(parts.size());
   std::iota(order.begin(), order.end(), std::size_t{0});
-  const auto rest = order.begin() + static_cast<std::ptrdiff_t>(most);
+  const auto rest = order.begin() + static_cast<std::ptrdiff_t>(max_parts);
   std::ranges::nth_element(order, rest, {}, [&](std::size_t w) { return std::pair(~parts[w], w); });
   std::for_each(rest, order.end(), [&](std::size_t w) { parts[w] = 0; });
   return parts;
@@ -53,19 +53,19 @@ void drop_surplus(std::vector<std::uint64_t>& parts, const Batching& batch,
     std::optional<std::size_t> last;
     for (std::size_t w = 0; w < parts.size(); ++w) {
       const bool may_shrink =
-          parts[w] > 0 && (parts[w] <= surplus || parts[w] >= batch.least + batch.grain);
+          parts[w] > 0 && (parts[w] <= surplus || parts[w] >= batch.min_part + batch.grain);
       if (!may_shrink) continue;
       if (!last || workers[w].time.of(parts[w]) >= workers[*last].time.of(parts[*last])) last = w;
     }
-    const bool is_least = parts[*last] < batch.least + batch.grain;
-    const std::uint64_t taken = is_least ? parts[*last] : batch.grain;
+    const bool is_min_part = parts[*last] < batch.min_part + batch.grain;
+    const std::uint64_t taken = is_min_part ? parts[*last] : batch.grain;
     parts[*last] -= taken;
     total -= taken;
   }
 }
 
 std::optional<Shares> divide_by_grains(Batching batch, std::span<const Capability> workers) {
-  batch.least = (batch.least + batch.grain - 1) / batch.grain * batch.grain;
+  batch.min_part = (batch.min_part + batch.grain - 1) / batch.grain * batch.grain;
   double early = 0;
   double late = 0;
   for (const Capability& worker : workers) late = std::max(late, worker.time.of(batch.samples + 1));
@@ -118,8 +118,8 @@ bool StepTimer::has_new_speed() const {
   const auto newest = recent_.end() - kStepsOfNewSpeed;
   const double usual = lower_median({recent_.begin(), newest});
   const double margin = 1.1 + 2 * noise_;
-  const auto [least, most] = std::minmax_element(newest, recent_.end());
-  return *least > usual * margin || *most < usual / margin;
+  const auto [min_recent, max_recent] = std::minmax_element(newest, recent_.end());
+  return *min_recent > usual * margin || *max_recent < usual / margin;
 }
 
 void StepTimer::observe(std::uint64_t samples, double seconds) {
@@ -179,9 +179,10 @@ double step_seconds(std::span<const std::uint64_t> shares, std::span<const Capab
 }
 
 std::optional<Shares> divide(const Batching& batch, std::span<const Capability> workers) {
-  const std::uint64_t least = std::max<std::uint64_t>(std::min(batch.least, batch.samples), 1);
+  const std::uint64_t min_part =
+      std::max<std::uint64_t>(std::min(batch.min_part, batch.samples), 1);
   const std::optional<Shares> fine =
-      divide_by_grains({batch.samples, least, batch.multiple}, workers);
+      divide_by_grains({batch.samples, min_part, batch.multiple}, workers);
   if (!fine) return fine;
   const auto within = [&](double cost, std::uint64_t fewest, std::uint64_t grain) {
     std::optional<Shares> found;
@@ -191,9 +192,9 @@ std::optional<Shares> divide(const Batching& batch, std::span<const Capability> 
     return found && found->seconds <= cost * fine->seconds ? found : std::nullopt;
   };
   std::optional<Shares> coarse;
-  if (batch.grain > 1) coarse = within(1.1, least, batch.grain);
-  if (!coarse && batch.prefers_pairs) coarse = within(1.02, least, 2);
-  if (!coarse && batch.small_part() > batch.least) coarse = within(1.02, batch.small_part(), 1);
+  if (batch.grain > 1) coarse = within(1.1, min_part, batch.grain);
+  if (!coarse && batch.prefers_pairs) coarse = within(1.02, min_part, 2);
+  if (!coarse && batch.small_part() > batch.min_part) coarse = within(1.02, batch.small_part(), 1);
   return coarse ? coarse : fine;
 }
 

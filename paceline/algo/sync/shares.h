@@ -82,16 +82,16 @@ struct Capability {
 
 struct Batching {
   std::uint64_t samples = 1;   // Size of the whole batch.
-  std::uint64_t least = 1;     // Fewest samples in a part that is not empty.
+  std::uint64_t min_part = 1;  // Fewest samples in a part that is not empty.
   std::uint64_t grain = 1;     // Parts are multiples of it if that costs at most a tenth.
   std::uint64_t multiple = 1;  // Parts are always multiples of it. It divides `samples`.
   // Parts are even, or else larger than 1, if that costs at most 2 %. Some scripts need that.
   bool prefers_pairs = false;
 
-  bool allows(std::uint64_t part) const { return part >= least && part % multiple == 0; }
+  bool allows(std::uint64_t part) const { return part >= min_part && part % multiple == 0; }
   // Returns the part for a worker that should get little, such as a new one.
   std::uint64_t small_part() const {
-    return prefers_pairs && least == 1 && samples >= 8 ? 2 : least;
+    return prefers_pairs && min_part == 1 && samples >= 8 ? 2 : min_part;
   }
 };
 

@@ -14,12 +14,12 @@ namespace shares_test {
 constexpr double kNever = std::numeric_limits<double>::infinity();
 
 // Tries every division. Returns when the last worker ends with the best one.
-double best_seconds(std::uint64_t samples, std::uint64_t least,
+double best_seconds(std::uint64_t samples, std::uint64_t min_part,
                     std::span<const Capability> workers) {
   if (workers.empty()) return samples == 0 ? 0 : kNever;
-  double best = best_seconds(samples, least, workers.subspan(1));
-  for (std::uint64_t part = least; part <= std::min(samples, workers[0].capacity); ++part) {
-    const double others = best_seconds(samples - part, least, workers.subspan(1));
+  double best = best_seconds(samples, min_part, workers.subspan(1));
+  for (std::uint64_t part = min_part; part <= std::min(samples, workers[0].capacity); ++part) {
+    const double others = best_seconds(samples - part, min_part, workers.subspan(1));
     best = std::min(best, std::max(workers[0].time.of(part), others));
   }
   return best;
@@ -36,15 +36,15 @@ TEST(Shares, EndAsSoonAsTheBestOfAllDivisions) {
                      rng.chance(1, 2) ? 1 : 0.1 + 3 * rng.unit()};
       worker.capacity = rng.chance(1, 2) ? batch.samples : rng.below(batch.samples + 1);
     }
-    const std::uint64_t least = std::min(batch.least, batch.samples);
-    const double best = best_seconds(batch.samples, least, workers);
+    const std::uint64_t min_part = std::min(batch.min_part, batch.samples);
+    const double best = best_seconds(batch.samples, min_part, workers);
     const std::optional<Shares> shares = divide(batch, workers);
     ASSERT_EQ(shares.has_value(), best != kNever);
     if (!shares) continue;
     bool has_whole_grains = batch.grain > 1;
     for (std::size_t w = 0; w < workers.size(); ++w) {
       const std::uint64_t part = shares->samples[w];
-      ASSERT_TRUE(part == 0 || (part >= least && part <= workers[w].capacity));
+      ASSERT_TRUE(part == 0 || (part >= min_part && part <= workers[w].capacity));
       has_whole_grains = has_whole_grains && part % batch.grain == 0;
     }
     ASSERT_EQ(std::reduce(shares->samples.begin(), shares->samples.end()), batch.samples);

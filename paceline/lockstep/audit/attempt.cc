@@ -13,7 +13,7 @@ AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
   const sync::Batching& batch = team_.batch;
   const bool has_micro_batches =
       batch.grain > 1 || (team_.can_add_dry_runs && !batch.prefers_pairs);
-  const std::uint64_t unit = std::max<std::uint64_t>(batch.least, batch.prefers_pairs ? 2 : 1);
+  const std::uint64_t unit = std::max<std::uint64_t>(batch.min_part, batch.prefers_pairs ? 2 : 1);
   const std::uint64_t few =
       has_micro_batches && batch.allows(batch.grain) ? 2 * batch.grain : 3 * unit;
   lay_out(std::min(is_large ? batch.samples : few, largest_size()));
@@ -22,7 +22,7 @@ AuditAttempt::AuditAttempt(std::uint64_t number, AuditTeam team, bool is_large)
 std::uint64_t AuditAttempt::largest_size() const {
   const sync::Batching& batch = team_.batch;
   const std::uint64_t fits = team_.capacity - team_.capacity % batch.multiple;
-  return std::min(batch.samples, std::max(2 * batch.least, fits));
+  return std::min(batch.samples, std::max(2 * batch.min_part, fits));
 }
 
 // Plans the readings of the batch's first `size` positions. Most auditors compute only the first

@@ -13,7 +13,7 @@ using FindingEffect = protocol::Finding::Effect;
 
 constexpr double kSmallError = 0.01;  // Largest relative error with which the run still slices.
 constexpr double kClearError = 0.03;  // Least relative error that needs no second batch.
-constexpr int kMostRetries = 4;
+constexpr int kMaxRetries = 4;
 constexpr const char* kNotCompared =
     "the last audit has not compared the fastest worker with the others, because they are too slow "
     "or too small to make a step without it";
@@ -141,7 +141,7 @@ AuditDecision AuditJudge::judge_stray_update() {
 }
 
 AuditDecision AuditJudge::retry(const std::string& why) {
-  return ++retries_ < kMostRetries ? AuditDecision{AuditDecision::Next::Retry} : give_up(why);
+  return ++retries_ < kMaxRetries ? AuditDecision{AuditDecision::Next::Retry} : give_up(why);
 }
 
 AuditDecision AuditJudge::give_up(const std::string& why) {

@@ -7,7 +7,7 @@
 
 #include "paceline/core/run_stats.h"
 #include "paceline/lockstep/audit/attempt.h"
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 namespace paceline::core::lockstep {
 

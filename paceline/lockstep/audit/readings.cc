@@ -12,7 +12,7 @@ constexpr Field kGradient = &protocol::Projection::Entry::gradient;
 // Floor for the denominator of a relative error, because a tiny gradient is mostly rounding noise.
 // A gradient counts as at least this share of the largest one so far. Each group of its tensors
 // counts as at least this share of the whole.
-constexpr double kLeastSize = 0.02;
+constexpr double kMinSize = 0.02;
 // Share of the movement between two windows that a straight line may fail to explain.
 constexpr double kCurvature = 0.25;
 // Limits for an error, over the change that dither makes. We have measured up to 1.0 for a whole
@@ -111,9 +111,9 @@ Deviation Comparer::deviation(Field field, bool is_sum) const {
       groups[index / protocol::kProjectionColumns].add(number(field, entry, index, is_sum));
     Squares all;
     for (const Squares& group : groups) all.add(group);
-    const double least = field == kGradient ? std::max(std::sqrt(all.size), earlier_norm) : 0;
+    const double min_norm = field == kGradient ? std::max(std::sqrt(all.size), earlier_norm) : 0;
     for (const Squares& group : groups) {
-      const double size = std::sqrt(group.size) + kLeastSize * least;
+      const double size = std::sqrt(group.size) + kMinSize * min_norm;
       const double amplified = field == kGradient ? dither.of_group(found.of_groups.size()) : 0;
       found.is_explained &= group.is_within((tolerance + kGroupOverDither * amplified) * size);
       found.of_groups.push_back(size > 0 ? std::sqrt(group.error) / size : 0);
@@ -247,15 +247,15 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
 std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batching& batch) {
   // Some scripts need even parts. But if the run may slice micro-batches, the audit must do so too.
   const bool takes_pairs = batch.prefers_pairs && batch.multiple % 2 == 1 && batch.grain != 2 &&
-                           size / 2 >= batch.least + batch.multiple;
+                           size / 2 >= batch.min_part + batch.multiple;
   const std::uint64_t unit = batch.multiple * (takes_pairs ? 2 : 1);
   const std::uint64_t units = size / unit;
-  const std::uint64_t least = (batch.least + unit - 1) / unit;
-  if (units < 2 * least) return {{0, size}};
+  const std::uint64_t min_units = (batch.min_units + unit - 1) / unit;
+  if (units < 2 * min_units) return {{0, size}};
   std::uint64_t first = units / 2;
   const bool is_edge = batch.grain > unit && first * unit % batch.grain == 0;
-  const std::uint64_t shift = is_edge ? least : 1 - units % 2;
-  if (first >= least + shift) first -= shift;
+  const std::uint64_t shift = is_edge ? min_units : 1 - units % 2;
+  if (first >= min_units + shift) first -= shift;
   return {{0, first * unit}, {first * unit, size - first * unit}};
 }
 

@@ -84,16 +84,16 @@ TEST(Readings, ControlsTellRoundingFromAFault) {
 TEST(Readings, PartsCoverTheBatchAndObeyItsRules) {
   for (std::uint64_t size = 2; size <= 40; ++size) {
     for (const std::uint64_t multiple : {1U, 2U, 3U}) {
-      for (std::uint64_t least = multiple; size % multiple == 0 && 2 * least <= size;
-           least += multiple) {
-        const sync::Batching batch{size, least, size % 4 == 0 ? 4U : 1U, multiple, true};
+      for (std::uint64_t min_part = multiple; size % multiple == 0 && 2 * min_part <= size;
+           min_part += multiple) {
+        const sync::Batching batch{size, min_part, size % 4 == 0 ? 4U : 1U, multiple, true};
         const auto parts = cut_for_audit(size, batch);
         std::uint64_t end = 0;
         for (const protocol::Range part : parts) {
-          EXPECT_TRUE(part.begin == end && batch.allows(part.count)) << size << " " << least;
+          EXPECT_TRUE(part.begin == end && batch.allows(part.count)) << size << " " << min_part;
           end += part.count;
         }
-        EXPECT_TRUE(end == size && parts.size() > 1) << size << " " << least << " " << multiple;
+        EXPECT_TRUE(end == size && parts.size() > 1) << size << " " << min_part << " " << multiple;
       }
     }
   }

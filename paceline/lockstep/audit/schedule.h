@@ -22,7 +22,7 @@ class AuditSchedule {
   // Whether the last audit is good enough for a run that shares no step from this one on.
   bool covers(std::uint64_t step) const { return step <= step_ + kFewSteps && !has_doubt_; }
   bool is_regular_due(std::uint64_t step, Time now) const {
-    return step >= step_ + kLeastGap && now >= next_;
+    return step >= step_ + kMinGap && now >= next_;
   }
   // Whether the audit near the end is due. It begins a few steps before `end`, so that it has time
   // to repeat readings. If the script does not name its last step, any epoch may be the last one.
@@ -36,14 +36,14 @@ class AuditSchedule {
     if (step + lead < end || step_ + lead >= end) return false;
     const std::uint64_t gap = std::max(end / 5, is_costly ? std::min(end / 2, kCostlyGap) : 0);
     const bool wants_epoch = script.epoch_steps >= kLongEpoch || end >= step_ + gap;
-    return script.last_step > 0 || (end >= step_ + kLeastGap && (wants_epoch || now >= next_));
+    return script.last_step > 0 || (end >= step_ + kMinGap && (wants_epoch || now >= next_));
   }
   // Returns about how many steps lie between two such audits if the last step is unknown.
   static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step,
                                      bool is_costly) {
     if (script.epoch_steps >= kLongEpoch) return script.epoch_steps;
     return std::max(
-        {script.epoch_steps, kLeastGap, step / 4, is_costly ? std::min(step, kCostlyGap) : 0});
+        {script.epoch_steps, kMinGap, step / 4, is_costly ? std::min(step, kCostlyGap) : 0});
   }
 
   void require(bool is_required) { is_required_ = is_required; }
@@ -72,7 +72,7 @@ class AuditSchedule {
   static constexpr int kPauseOverAudit = 100;
   static constexpr std::uint64_t kFewSteps = 7;  // Steps that may follow the audit near an end.
   static constexpr std::uint64_t kControlledSteps = 10;  // Eight readings, and two steps to spare.
-  static constexpr std::uint64_t kLeastGap = 10;         // steps
+  static constexpr std::uint64_t kMinGap = 10;           // steps
   static constexpr std::uint64_t kCostlyGap = 100;       // steps
   static constexpr std::uint64_t kLongEpoch = 50;
 

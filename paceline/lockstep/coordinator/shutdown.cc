@@ -45,14 +45,14 @@ bool Shutdown::secure(Training& training) {
   const Duration passed = run_.out.now() - since_;
   const Duration waited = passed - from_seconds(3 * training.job().plan.step_seconds);
   // If the main script has ended, the others usually end a few steps later by themselves.
-  const Duration patience = needs_result() ? kLastRounds : Duration{};
-  if (!needs_result() || waited > patience) training.wind_down(Training::StopMode::Flush);
+  const Duration timeout = needs_result() ? kLastRounds : Duration{};
+  if (!needs_result() || waited > timeout) training.wind_down(Training::StopMode::Flush);
   const Duration limit = std::min(kLastReplica, run_.options.timeouts.save);
   // Until the last merge, only a worker itself has its steps.
   const Duration last_merges = needs_result() ? limit / 2 : 2 * kLastRounds;
-  if (waited > patience + (merges(run_.progress.mode()) ? last_merges : kLastRounds))
+  if (waited > timeout + (merges(run_.progress.mode()) ? last_merges : kLastRounds))
     training.wind_down(Training::StopMode::Cancel);
-  if (passed < patience && awaits_main_worker(training)) return false;
+  if (passed < timeout && awaits_main_worker(training)) return false;
   const bool is_secure = training.secure(needs_result());
   // A replica may need long on a slow link. The other half of the time is for writing it.
   const bool is_arriving =

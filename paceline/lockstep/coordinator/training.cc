@@ -90,7 +90,7 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 void Training::take(WorkerId worker, const protocol::Report& report) {
   const Roster& roster = run_.roster;
   const Member& member = roster.at(worker);
-  scheduler_.speedometer().take(worker, roster.main(), member.report, report, run_.out.now());
+  scheduler_.speedup_estimator().take(worker, roster.main(), member.report, report, run_.out.now());
   if (report.alone.whole_steps > (member.report ? member.report->alone.whole_steps : 0)) {
     run_.step_times.calibrate(worker, job_.script.units,
                               to_seconds(duration_of(report.alone.whole_nanoseconds)));

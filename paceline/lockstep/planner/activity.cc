@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 namespace paceline::core::lockstep {
 

@@ -17,7 +17,7 @@ constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a 
 // with twice as many workers must be 3 % faster.
 constexpr double kCrowding = 0.04;
 constexpr std::size_t kTriedCounts = 32;
-constexpr double kLeastHelp = 0.08;  // Speed relative to the fastest worker.
+constexpr double kMinHelp = 0.08;  // Speed relative to the fastest worker.
 
 Plan timed(const Estimator& estimator, Plan plan) {
   const auto model = CostModel::of(plan.mode, estimator);
@@ -34,12 +34,12 @@ std::optional<Plan> one_worker(const Estimator& estimator) {
 // Leaves out the slowest workers if they add next to nothing together. Their trial and their audits
 // would cost more than that. A small part may be mostly fixed time, so only a large one counts.
 Candidates helpful_workers(const Estimator& estimator) {
-  const std::uint64_t units = estimator.situation.batch.samples;
+  const std::uint64_t units = estimator.input.batch.samples;
   const auto speed = [&](const Candidate& worker) {
     const bool is_known = worker.time && 4 * worker.largest_part >= units;
     return is_known ? estimator.alone / worker.time->of(units) : 1;
   };
-  const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kLeastHelp; };
+  const auto is_slow = [&](const Candidate& worker) { return speed(worker) < kMinHelp; };
   Candidates workers = estimator.all;
   double help = 0;
   std::uint64_t capacity = 0;
@@ -47,7 +47,7 @@ Candidates helpful_workers(const Estimator& estimator) {
     help += is_slow(worker) ? speed(worker) : 0;
     capacity = std::max(capacity, is_slow(worker) ? 0 : worker.capacity);
   }
-  if (help < kLeastHelp && capacity >= units) std::erase_if(workers, is_slow);
+  if (help < kMinHelp && capacity >= units) std::erase_if(workers, is_slow);
   return workers;
 }
 
@@ -56,7 +56,7 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   const bool may_select = estimator.participation == Participation::Useful;
   const Candidates all = may_select ? helpful_workers(estimator) : estimator.all;
   const std::size_t fewest = may_select ? 2 : all.size();
-  const Mode mode = estimator.situation.user.merges ? Mode::Local : Mode::Exact;
+  const Mode mode = estimator.input.user.merges ? Mode::Local : Mode::Exact;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
     // Each estimate looks at all its workers, so a large run tries only some of the large counts.
@@ -79,7 +79,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const auto is_cheap_trial = [&](const Plan& plan) {
     if (!plan.continues(current)) return false;
     const double loss = timed(by_cost, plan).step_seconds - estimator.alone;
-    return loss <= kTrialShare * estimator.situation.credit;
+    return loss <= kTrialShare * estimator.input.credit;
   };
   const bool is_measuring =
       needs_trial(current, estimator.all) && std::ranges::any_of(plans, is_cheap_trial);
@@ -112,9 +112,9 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
 
 }  // namespace
 
-std::optional<Plan> choose(const Situation& situation, std::span<const Candidate> candidates,
+std::optional<Plan> choose(const PlannerInput& input, std::span<const Candidate> candidates,
                            const Plan& current) {
-  std::optional<Plan> plan = best_plan(Estimator(situation, candidates), current);
+  std::optional<Plan> plan = best_plan(Estimator(input, candidates), current);
   if (!plan) return std::nullopt;
   const auto trains = [&](const Candidate& worker) { return plan->shares.contains(worker.id); };
   const auto count = std::ranges::count_if(candidates, trains);
@@ -122,59 +122,59 @@ std::optional<Plan> choose(const Situation& situation, std::span<const Candidate
   return plan;
 }
 
-std::optional<Plan> choose_together(const Situation& situation,
+std::optional<Plan> choose_together(const PlannerInput& input,
                                     std::span<const Candidate> candidates) {
-  if (situation.user.wants_all_workers()) return choose(situation, candidates, {});
-  Estimator estimator(situation, candidates);
+  if (input.user.wants_all_workers()) return choose(input, candidates, {});
+  Estimator estimator(input, candidates);
   estimator.participation = Participation::Punctual;
   return best_plan(estimator, {});
 }
 
-std::optional<double> gain_of_merging(Situation situation, std::span<const Candidate> candidates,
+std::optional<double> gain_of_merging(PlannerInput input, std::span<const Candidate> candidates,
                                       const Plan& current) {
   // Merges learn less from each step, so they must be much faster.
-  constexpr double kLeastOverExact = 1.4;
-  constexpr double kLeastOverUnused = 1.1;
-  constexpr double kLeastGain = 1.2;
-  if (!situation.user.could_merge() || !seconds_alone(situation, candidates)) return std::nullopt;
+  constexpr double kMinOverExact = 1.4;
+  constexpr double kMinOverUnused = 1.1;
+  constexpr double kMinGain = 1.2;
+  if (!input.user.could_merge() || !seconds_alone(input, candidates)) return std::nullopt;
   // The estimate describes a run that has finished its transfers and trials.
   Candidates workers(candidates.begin(), candidates.end());
   for (Candidate& worker : workers) {
     worker.has_weights = true;
     worker.is_on_trial = false;
   }
-  situation.user.merges = true;
-  situation.user.compression = Compression::Sparse;
-  const Estimator estimator(situation, workers);
+  input.user.merges = true;
+  input.user.compression = Compression::Sparse;
+  const Estimator estimator(input, workers);
   const std::optional<Plan> merging = best_plan(estimator, {});
   if (!merging || !merges(merging->mode) || !estimator.is_remote(*merging)) return std::nullopt;
   const Plan exact = timed(estimator, {.mode = Mode::Exact, .shares = merging->shares});
   // Exact steps may seem to gain a little, but too little for the time budget. The run then trains
   // alone, and the exchange need only be a part of the cause.
-  const double least_over_exact = current.shares.size() > 1 ? kLeastOverExact : kLeastOverUnused;
-  const bool is_link_slow = exact.step_seconds >= least_over_exact * merging->step_seconds;
+  const double min_over_exact = current.shares.size() > 1 ? kMinOverExact : kMinOverUnused;
+  const bool is_link_slow = exact.step_seconds >= min_over_exact * merging->step_seconds;
   const bool learns_sooner = CostModel::of(Mode::Local, estimator)->score(*merging) > 1;
   const double gain = current.step_seconds / merging->step_seconds;
-  return is_link_slow && learns_sooner && gain >= kLeastGain ? std::optional(gain) : std::nullopt;
+  return is_link_slow && learns_sooner && gain >= kMinGain ? std::optional(gain) : std::nullopt;
 }
 
 // Each remote step waits for a quantized push and pull, and all of them share the servers' link.
-bool links_allow_policy(const Situation& situation, std::span<const Candidate> candidates) {
+bool links_allow_policy(const PlannerInput& input, std::span<const Candidate> candidates) {
   constexpr double kClearGain = 1.1;
   // Time to copy, quantize and apply one byte of the model, on both hosts together.
   constexpr double kHostSecondsPerByte = 2e-9;
-  const std::optional<double> alone = seconds_alone(situation, candidates);
+  const std::optional<double> alone = seconds_alone(input, candidates);
   if (!alone || std::ranges::count(candidates, false, &Candidate::is_remote) > 1) return true;
-  const auto trained = static_cast<std::size_t>(situation.float32_bytes - situation.lossless_bytes);
+  const auto trained = static_cast<std::size_t>(input.float32_bytes - input.lossless_bytes);
   const double bytes =
-      situation.lossless_bytes + static_cast<double>(compression::quantized_size(
-                                     compression::kDefaultQuantization, trained / sizeof(float)));
-  const double host_seconds = kHostSecondsPerByte * situation.float32_bytes;
+      input.lossless_bytes + static_cast<double>(compression::quantized_size(
+                                 compression::kDefaultQuantization, trained / sizeof(float)));
+  const double host_seconds = kHostSecondsPerByte * input.float32_bytes;
   double local_rate = 0;  // Batches per second, like the next two.
   double remote_rate = 0;
   double link_limit = 0;
   for (const Candidate& worker : candidates) {
-    const double step = worker.time ? worker.time->of(situation.batch.samples) : *alone;
+    const double step = worker.time ? worker.time->of(input.batch.samples) : *alone;
     if (worker.is_remote) {
       remote_rate += 1 / (step + host_seconds + worker.link.seconds(2 * bytes));
       link_limit = std::max(link_limit, 1 / (bytes * worker.link.seconds_per_byte));
@@ -185,9 +185,9 @@ bool links_allow_policy(const Situation& situation, std::span<const Candidate> c
   return *alone * (local_rate + std::min(remote_rate, link_limit)) > kClearGain;
 }
 
-std::string explain(const Situation& situation, std::span<const Candidate> candidates,
+std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,
                     const Plan& plan) {
-  const Estimator estimator(situation, candidates);
+  const Estimator estimator(input, candidates);
   return CostModel::of(plan.mode, estimator)->explain(plan);
 }
 

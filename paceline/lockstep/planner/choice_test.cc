@@ -26,16 +26,16 @@ struct Choice : ::testing::Test {
                        .has_weights = true,
                        .has_optimizer = true});
   }
-  Plan chosen(const Plan& current = {}) { return choose(situation, workers, current).value(); }
-  std::optional<double> gain() { return gain_of_merging(situation, workers, chosen()); }
-  std::string reason() { return explain(situation, workers, chosen()); }
+  Plan chosen(const Plan& current = {}) { return choose(input, workers, current).value(); }
+  std::optional<double> gain() { return gain_of_merging(input, workers, chosen()); }
+  std::string reason() { return explain(input, workers, chosen()); }
   static std::vector<std::uint64_t> shares_of(const Plan& plan) {
     std::vector<std::uint64_t> shares;
     for (const auto& [worker, share] : plan.shares) shares.push_back(share);
     return shares;
   }
 
-  Situation situation{.batch = {16}, .float32_bytes = 4e6, .buckets = 16, .steps_left = 1e4};
+  PlannerInput input{.batch = {16}, .float32_bytes = 4e6, .buckets = 16, .steps_left = 1e4};
   std::vector<Candidate> workers;
 };
 
@@ -47,26 +47,26 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
 }
 
 TEST_F(Choice, AWorkerThatIsTooSlowForAverageSamplesTakesTheShortOnes) {
-  situation.batch.grain = 2;
+  input.batch.grain = 2;
   for (const double speed : {1.0, 1.0, 1.0, 1.0 / 3}) add(speed, 0.06);
   EXPECT_EQ(chosen().shares.size(), 3U);
   SampleCosts costs(16, 2);
   costs.take({0, {1.25, 1.25, 0.25, 1.25, 1.25, 0.25, 1.25, 1.25}}, 0);
-  situation.costs = &costs;
+  input.costs = &costs;
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
 
 TEST_F(Choice, APolicyNeedsALinkThatCarriesItsQuantizedSteps) {
   add(1);
   add(1, 0, 2);
-  EXPECT_FALSE(links_allow_policy(situation, workers));
+  EXPECT_FALSE(links_allow_policy(input, workers));
   workers.pop_back();
   add(1, 0, 20);  // Too slow for float32.
-  EXPECT_TRUE(links_allow_policy(situation, workers));
+  EXPECT_TRUE(links_allow_policy(input, workers));
 }
 
 TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
-  situation.user.merges = true;
+  input.user.merges = true;
   add(1);
   add(1, 0, 150);
   EXPECT_THAT(reason(), HasSubstr("at every step"));
@@ -82,13 +82,13 @@ TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
 }
 
 TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
-  situation.user.merges = true;
+  input.user.merges = true;
   for (const auto& [weights, step, megabits] :
        {std::tuple(26e6, 0.3, 1000), {42e6, 0.9, 1000}, {124e6, 2.5, 1000}, {42e6, 0.9, 100}}) {
     workers.clear();
     add(0.16 / step, 0.1);
     add(0.16 / step, 0.1, megabits / 2.0);  // The probes have found half of the rate.
-    situation.float32_bytes = 4 * weights;
+    input.float32_bytes = 4 * weights;
     for (Candidate& worker : workers) worker.overheads[Traffic::Merges] = 2.5e-9 * weights;
     EXPECT_THAT(reason(), HasSubstr("at every step"));
     EXPECT_GE(chosen().encoding.bits, 0.25);
@@ -98,11 +98,11 @@ TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
 TEST_F(Choice, AdvisedMergesAreMuchFasterThanExactStepsWithTheirOverlap) {
   add(0.04);
   add(0.04, 0, 500);  // A gradient takes 1.7 s, beside half a step of 2 s.
-  situation.float32_bytes = 100e6;
+  input.float32_bytes = 100e6;
   EXPECT_FALSE(gain());
   const Plan alone{.shares = {{workers[0].id, 16}}, .step_seconds = 4};
-  EXPECT_TRUE(gain_of_merging(situation, workers, alone)) << "the budget has refused exact steps";
-  situation.first_share = 0.8;  // An embedding's gradient cannot overlap.
+  EXPECT_TRUE(gain_of_merging(input, workers, alone)) << "the budget has refused exact steps";
+  input.first_share = 0.8;  // An embedding's gradient cannot overlap.
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_GT(gain(), 1.4);
 }
@@ -114,10 +114,10 @@ TEST_F(Choice, MergesAreAdvisedOnlyIfTheyArePossibleAndHelp) {
   EXPECT_NEAR(gain().value_or(0), 1.9, 0.1);
   for (const UserChoices& user :
        std::vector<UserChoices>{{.forces_sharing = true}, {.is_exact = true}}) {
-    situation.user = user;
+    input.user = user;
     EXPECT_FALSE(gain());
   }
-  situation.user = {};
+  input.user = {};
   workers[1].link.seconds_per_byte *= 1000;
   EXPECT_FALSE(gain());
 }
@@ -126,7 +126,7 @@ TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {
   add(1);
   add(1, 0, 200);
   EXPECT_EQ(chosen().mode, Mode::Alone);
-  situation.bf16_share = 1;
+  input.bf16_share = 1;
   workers[1].link.seconds_per_byte /= 2;
   EXPECT_EQ(chosen().encoding.compression, Compression::BFloat16);
 }
@@ -143,22 +143,22 @@ TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
   add(1, 0, 1000);
   workers[1].has_weights = workers[1].has_optimizer = false;
   EXPECT_EQ(chosen().mode, Mode::Exact);
-  situation.steps_left = 2;
+  input.steps_left = 2;
   EXPECT_EQ(chosen().mode, Mode::Alone);
 }
 
 TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
   add(1);
   add(2, 0, 10);
-  situation.epoch_steps = 1000;
+  input.epoch_steps = 1000;
   EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{1}, 16)));
-  situation.epoch_steps = 20;
+  input.epoch_steps = 20;
   EXPECT_THAT(chosen().shares, ElementsAre(Pair(WorkerId{0}, 16)));
 }
 
 TEST_F(Choice, AUserGetsAllWorkersEvenIfASmallerBatchIsHardlyFaster) {
   for (int i = 0; i < 4; ++i) add(1, 0.98);
-  situation.user.forces_sharing = true;
+  input.user.forces_sharing = true;
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
@@ -168,17 +168,17 @@ TEST_F(Choice, OnlyForcedSharingKeepsAWorkerThatDelaysEachStep) {
   add(1, 0, 10);
   add(0.01);
   EXPECT_EQ(chosen().shares.size(), 1U);
-  EXPECT_EQ(choose_together(situation, workers).value().shares.size(), 2U);
-  situation.user.forces_sharing = true;
+  EXPECT_EQ(choose_together(input, workers).value().shares.size(), 2U);
+  input.user.forces_sharing = true;
   EXPECT_EQ(chosen().shares.size(), 3U);
 }
 
 TEST_F(Choice, OneWorkerTrainsAWholeBatchWhateverTheUserAsksFor) {
   for (int i = 0; i < 4; ++i) add(1);
-  situation.batch.least = 16;
+  input.batch.min_part = 16;
   for (const UserChoices& user : std::vector<UserChoices>{
            {}, {.merges = true}, {.must_split = true}, {.forces_sharing = true}}) {
-    situation.user = user;
+    input.user = user;
     EXPECT_EQ(reason(), "worker 0 trains alone, because its batch cannot be divided");
   }
 }
@@ -188,31 +188,31 @@ TEST_F(Choice, AnIdleWorkerGetsTheReasonThatKeepsItOut) {
   add(1);
   add(1);
   workers[2].has_weights = false;
-  const Plan two = choose(situation, std::span(workers).first(2), {}).value();
-  situation.refusal = Refusal::NoCredit;
-  EXPECT_THAT(explain(situation, workers, two), HasSubstr("sits out, because the time budget"));
-  situation.refusal.reset();
-  situation.steps_left = 1;
+  const Plan two = choose(input, std::span(workers).first(2), {}).value();
+  input.refusal = Refusal::NoCredit;
+  EXPECT_THAT(explain(input, workers, two), HasSubstr("sits out, because the time budget"));
+  input.refusal.reset();
+  input.steps_left = 1;
   workers[1].has_weights = false;
-  const Plan alone = choose(situation, std::span(workers).first(1), {}).value();
-  EXPECT_THAT(explain(situation, workers, alone), HasSubstr("in the remaining steps"));
+  const Plan alone = choose(input, std::span(workers).first(1), {}).value();
+  EXPECT_THAT(explain(input, workers, alone), HasSubstr("in the remaining steps"));
 }
 
 TEST_F(Choice, WorkersShareWholeMicroBatches) {
   add(1);
   add(0.6);
-  situation.batch = batching_of({.units = 16, .least = 4, .grain = 4}, {});
+  input.batch = batching_of({.units = 16, .min_part = 4, .grain = 4}, {});
   EXPECT_THAT(shares_of(chosen()), ElementsAre(12, 4));
   EXPECT_THAT(reason(), HasSubstr("share the batches of each step"));
 }
 
-TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
+TEST_F(Choice, ANewWorkerBeginsWithTheSmallestPart) {
   add(1);
   add(1);
   workers[1].time.reset();
   workers[1].is_on_trial = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(15, 1));
-  situation.batch.prefers_pairs = true;
+  input.batch.prefers_pairs = true;
   EXPECT_THAT(shares_of(chosen()), ElementsAre(14, 2));
   workers[1].bound = sync::StepTime{0, 0.025};
   EXPECT_THAT(shares_of(chosen()), ElementsAre(12, 4));
@@ -221,7 +221,7 @@ TEST_F(Choice, ANewWorkerBeginsWithTheLeastPart) {
 }
 
 TEST_F(Choice, PartsAreEvenWhereThatCostsLittle) {
-  situation.batch.prefers_pairs = true;
+  input.batch.prefers_pairs = true;
   add(1);
   add(0.5);
   EXPECT_THAT(shares_of(chosen()), ElementsAre(11, 5));
@@ -240,7 +240,7 @@ TEST_F(Choice, SlowFirstStepsOnSmallPartsDoNotMakeAWorkerTrainAlone) {
 }
 
 TEST_F(Choice, NoiseDoesNotMoveTheShares) {
-  situation.batch.samples = 160;
+  input.batch.samples = 160;
   add(10);
   add(10);
   for (Candidate& worker : workers) worker.capacity = 160;

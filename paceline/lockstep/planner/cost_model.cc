@@ -18,41 +18,40 @@ constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
 // Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
 // main worker that sits out needs one after each epoch.
 double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_copy) {
-  const Situation& situation = estimator.situation;
+  const PlannerInput& input = estimator.input;
   const auto from_nearest = [&](const auto& holds) {
     const auto source = std::ranges::find_if(estimator.all, holds);
     if (source == estimator.all.end() || !source->is_remote) return 0.0;
-    return source->link.seconds(kReplicaOverModel * situation.float32_bytes);
+    return source->link.seconds(kReplicaOverModel * input.float32_bytes);
   };
   const auto trains = [&](const Candidate& worker) { return plan.shares.contains(worker.id); };
   const double now = needs_copy ? from_nearest(&Candidate::has_weights) : 0;
   if (estimator.all.front().is_remote) return now;
-  const double epochs =
-      situation.epoch_steps > 0 ? situation.steps_left / real(situation.epoch_steps) : 1;
+  const double epochs = input.epoch_steps > 0 ? input.steps_left / real(input.epoch_steps) : 1;
   return now + std::ceil(epochs) * from_nearest(trains);
 }
 
 // Guesses the seconds of a batch before any worker is properly measured. A single step includes the
 // warm-up, but is still a better guess than a constant.
-double first_guess(const Situation& situation, std::span<const Candidate> workers) {
+double first_guess(const PlannerInput& input, std::span<const Candidate> workers) {
   double per_sample = HUGE_VAL;
   for (const Candidate& worker : workers)
     per_sample = std::min(per_sample, worker.bound ? worker.bound->per_sample : HUGE_VAL);
   if (per_sample == HUGE_VAL) return kFirstGuess;
-  return std::max(kFirstGuess, per_sample * real(situation.batch.samples));
+  return std::max(kFirstGuess, per_sample * real(input.batch.samples));
 }
 
 std::uint64_t small_part(const sync::Batching& batch, const Candidates& all) {
   const std::uint64_t part = batch.small_part();
   const auto fits = [&](const Candidate& worker) { return worker.capacity >= part; };
   const bool has_room = 2 * part * all.size() <= batch.samples && std::ranges::all_of(all, fits);
-  return has_room ? part : batch.least;
+  return has_room ? part : batch.min_part;
 }
 
 }  // namespace
 
-Estimator::Estimator(const Situation& given, std::span<const Candidate> candidates)
-    : situation(given),
+Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candidates)
+    : input(given),
       alone(seconds_alone(given, candidates).value_or(first_guess(given, candidates))),
       all(candidates.begin(), candidates.end()) {
   // Probes of equal links can differ by a factor of two. So the order treats similar links as
@@ -64,7 +63,7 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
     const double ratio = std::max(1.0, worker.link.seconds_per_byte / best);
     return std::tuple(worker.is_remote, std::floor(std::log(ratio) / std::log(kFarFaster)),
-                      time_of(worker).of(situation.batch.samples), worker.id);
+                      time_of(worker).of(input.batch.samples), worker.id);
   });
 }
 
@@ -72,7 +71,7 @@ Estimator::Estimator(const Situation& given, std::span<const Candidate> candidat
 // slow, its model has a large fixed time and almost no time per sample. That would predict a very
 // fast whole batch. So the estimate is limited by what the workers have shown (seconds_alone).
 sync::StepTime Estimator::time_of(const Candidate& worker) const {
-  const std::uint64_t units = situation.batch.samples;
+  const std::uint64_t units = input.batch.samples;
   if (!worker.time) {
     const bool is_faster = worker.bound && kFarFaster * worker.bound->of(units) < alone;
     return is_faster ? *worker.bound : sync::StepTime{0, alone / real(units)};
@@ -102,11 +101,10 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
   };
   // Until it is measured, the overhead within one machine or cluster counts as 0. A pessimistic
   // guess could keep these workers from ever trying exact steps.
-  const bool is_near =
-      !worker.is_remote || !situation.backends.of({all.front().id, worker.id}).empty();
+  const bool is_near = !worker.is_remote || !input.backends.of({all.front().id, worker.id}).empty();
   if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);
   const double encoding =
-      kFirstOverhead[static_cast<int>(traffic)] * situation.float32_bytes / sizeof(float);
+      kFirstOverhead[static_cast<int>(traffic)] * input.float32_bytes / sizeof(float);
   return measured_or(traffic, measured_or(Traffic::Gradients, 0) + encoding);
 }
 
@@ -122,26 +120,26 @@ double Estimator::exact_exchange(const Plan& plan) const {
 double Estimator::gradient_wait(const Plan& plan) const {
   constexpr double kBackwardShare = 2.0 / 3;
   const Candidates workers = members(plan);
-  const sync::Batching& batch = situation.batch;
+  const sync::Batching& batch = input.batch;
   double backward = HUGE_VAL;
   for (const Candidate& worker : workers) {
     const std::uint64_t pass =
         std::min(plan.shares.at(worker.id), batch.grain > 1 ? batch.grain : batch.samples);
     backward = std::min(backward, kBackwardShare * time_of(worker).per_sample * real(pass));
   }
-  return situation.corrections.gradient_seconds(situation, workers, backward);
+  return input.corrections.gradient_seconds(input, workers, backward);
 }
 
 Estimator Estimator::with_costs() const {
   Estimator copy = *this;
-  copy.costs = situation.costs;
+  copy.costs = input.costs;
   return copy;
 }
 
 std::optional<double> CostModel::compute_by_cost(const Plan& plan,
                                                  std::optional<Traffic> traffic) const {
   if (estimator_.costs == nullptr || plan.mode != protocol::Mode::Exact ||
-      !situation_.batch.allows(situation_.batch.grain))
+      !input_.batch.allows(input_.batch.grain))
     return std::nullopt;
   std::vector<sync::StepTime> times;
   std::vector<std::uint64_t> shares;
@@ -180,8 +178,8 @@ double CostModel::change_seconds(const Plan& plan) const {
     const double models = transfer_size(worker);
     // A slow machine also loads a replica slowly.
     if (models > 0 && worker.time)
-      resizing = std::max(resizing, worker.time->of(situation_.batch.least));
-    if (models > 0) copies += worker.link.seconds(models * situation_.float32_bytes);
+      resizing = std::max(resizing, worker.time->of(input_.batch.min_part));
+    if (models > 0) copies += worker.link.seconds(models * input_.float32_bytes);
   }
   copies += fetch_seconds(estimator_, plan, copies > 0);
   return copies + resizing + regroup_seconds(plan);
@@ -190,17 +188,16 @@ double CostModel::change_seconds(const Plan& plan) const {
 // Returns the time that the plan loses while its group forms, and its steps use Paceline's own
 // links. For example, steps that take twice as long there lose half of the time of forming.
 double CostModel::regroup_seconds(const Plan& plan) const {
-  const Backends& backends = situation_.backends;
+  const Backends& backends = input_.backends;
   if (backends.forming_seconds == 0 || !plan.suits_collective()) return 0;
-  if (plan.workers() == backends.group || situation_.backend(plan).empty()) return 0;
-  const double own_step =
-      compute(plan, Traffic::Gradients) +
-      situation_.corrections.own_link_seconds(situation_, estimator_.members(plan));
+  if (plan.workers() == backends.group || input_.backend(plan).empty()) return 0;
+  const double own_step = compute(plan, Traffic::Gradients) +
+                          input_.corrections.own_link_seconds(input_, estimator_.members(plan));
   return backends.forming_seconds * std::max(0.0, 1 - step_seconds(plan) / own_step);
 }
 
 double CostModel::after_changes(const Plan& plan, double speedup) const {
-  const double left = estimator_.alone * std::max(situation_.steps_left, 1.0);
+  const double left = estimator_.alone * std::max(input_.steps_left, 1.0);
   return left / (left / speedup + change_seconds(plan));
 }
 
@@ -208,7 +205,7 @@ double CostModel::busy_seconds(const Plan& plan, const Candidate& worker) const 
   const sync::StepTime time = estimator_.time_of(worker);
   const std::uint64_t share = plan.shares.at(worker.id);
   const bool has_slice =
-      share % situation_.batch.grain != 0 && share < units_;  // It needs a pass of its own.
+      share % input_.batch.grain != 0 && share < units_;  // It needs a pass of its own.
   return time.of(share) + (has_slice ? time.per_sample / 2 : 0);
 }
 
@@ -219,7 +216,7 @@ double CostModel::transfer_size(const Candidate& worker) const {
 bool CostModel::covers_its_steps(const Plan& plan) const {
   std::uint64_t covered = 0;
   for (const auto& [worker, share] : plan.shares) {
-    if (!situation_.batch.allows(share)) return false;
+    if (!input_.batch.allows(share)) return false;
     covered += share;
   }
   return covered == units_;
@@ -233,18 +230,18 @@ bool CostModel::split(Plan& plan, std::span<const Candidate> workers, Participat
     if (traffic) time.fixed += estimator_.overhead(worker, *traffic);
     abilities.push_back({time, worker.capacity});
   }
-  const std::optional<sync::Shares> shares = sync::divide(situation_.batch, abilities);
+  const std::optional<sync::Shares> shares = sync::divide(input_.batch, abilities);
   if (!shares) return false;
   for (std::size_t w = 0; w < workers.size(); ++w) {
     if (shares->samples[w] > 0) plan.shares[workers[w].id] = shares->samples[w];
   }
-  const std::uint64_t small = small_part(situation_.batch, estimator_.all);
+  const std::uint64_t small = small_part(input_.batch, estimator_.all);
   const auto share_of = [](const auto& entry) { return entry.second; };
   for (const Candidate& worker : workers) {
     if (participation == Participation::Useful || plan.shares.contains(worker.id)) continue;
-    const double least = estimator_.time_of(worker).of(situation_.batch.least);
+    const double min_seconds = estimator_.time_of(worker).of(input_.batch.min_seconds);
     std::uint64_t& largest = std::ranges::max_element(plan.shares, {}, share_of)->second;
-    const bool keeps_up = least <= 1.1 * shares->seconds + 0.02;
+    const bool keeps_up = min_seconds <= 1.1 * shares->seconds + 0.02;
     if ((participation == Participation::All || worker.is_on_trial || keeps_up) &&
         largest >= 2 * small) {
       largest -= small;
@@ -263,7 +260,7 @@ Plan CostModel::with_old_sizes(Plan plan) const {
     std::uint64_t& share = old.shares[worker.id];
     const auto distance = [&](std::uint64_t size) { return std::abs(real(size) - real(share)); };
     covered += share = std::ranges::min(worker.resizes.sizes(), {}, distance);
-    if (share > worker.capacity || !situation_.batch.allows(share)) return plan;
+    if (share > worker.capacity || !input_.batch.allows(share)) return plan;
   }
   return covered == units_ && score(old) > score(plan) ? old : plan;
 }
@@ -286,7 +283,7 @@ void CostModel::begin_trial(Plan& plan) const {
   std::erase_if(known, [&](const Candidate& worker) {
     return std::ranges::count(newcomers, worker.id, &Candidate::id) > 0;
   });
-  const std::uint64_t least = small_part(situation_.batch, estimator_.all);
+  const std::uint64_t min_part = small_part(input_.batch, estimator_.all);
   std::map<WorkerId, std::uint64_t> shares;
   std::uint64_t left = units_;
   const double deadline = (compute(plan) + estimator_.alone) / 2;
@@ -295,13 +292,13 @@ void CostModel::begin_trial(Plan& plan) const {
         worker.bound ? (deadline - worker.bound->fixed) / worker.bound->per_sample : 0;
     const auto part =
         static_cast<std::uint64_t>(std::clamp(fits, 0.0, real(plan.shares.at(worker.id))));
-    left -= shares[worker.id] = std::max(least, part - part % least);
+    left -= shares[worker.id] = std::max(min_part, part - part % min_part);
   }
   std::vector<sync::Capability> abilities;
   for (const Candidate& worker : known)
     abilities.push_back({estimator_.time_of(worker), worker.capacity});
   const auto rest = sync::divide(
-      {left, least, 1, situation_.batch.multiple, situation_.batch.prefers_pairs}, abilities);
+      {left, min_part, 1, input_.batch.multiple, input_.batch.prefers_pairs}, abilities);
   if (!rest || std::ranges::count(rest->samples, 0) > 0) return;
   plan.shares = shares;
   for (std::size_t w = 0; w < known.size(); ++w) plan.shares[known[w].id] = rest->samples[w];

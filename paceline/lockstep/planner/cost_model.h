@@ -2,7 +2,7 @@
 
 #include <memory>
 
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 // A cost model estimates how much sooner a plan reaches the result of the fastest worker alone.
 // docs/explanation/speedup.md says how the benchmarks measure that.
@@ -17,7 +17,7 @@ inline double real(std::uint64_t number) { return static_cast<double>(number); }
 // Estimates what is the same in all modes. A worker that is not measured yet counts as being as
 // fast as the fastest one.
 struct Estimator {
-  Estimator(const Situation& given, std::span<const Candidate> candidates);
+  Estimator(const PlannerInput& given, std::span<const Candidate> candidates);
 
   sync::StepTime time_of(const Candidate& worker) const;
   Candidates members(const Plan& plan) const;
@@ -32,9 +32,9 @@ struct Estimator {
   // count samples, so this copy can compare sets of workers, but not their shares.
   Estimator with_costs() const;
 
-  const Situation& situation;
+  const PlannerInput& input;
   const SampleCosts* costs = nullptr;
-  Participation participation = situation.user.participation();
+  Participation participation = input.user.participation();
   double alone;    // Seconds of a whole batch on the fastest worker.
   Candidates all;  // The workers with the best links come first, and among them the fastest.
 };
@@ -82,8 +82,8 @@ class CostModel {
   Candidates newcomers(const Plan& plan) const;
 
   const Estimator& estimator_;
-  const Situation& situation_ = estimator_.situation;
-  const std::uint64_t units_ = situation_.batch.samples;
+  const PlannerInput& input_ = estimator_.input;
+  const std::uint64_t units_ = input_.batch.samples;
 };
 
 }  // namespace paceline::core::lockstep

@@ -19,10 +19,10 @@ struct Costs : ::testing::Test {
   }
   double seconds(Mode mode, std::uint64_t share, std::uint64_t steps = 1) {
     const Plan plan{mode, {{{0}, share}, {{1}, share}}, steps};
-    return CostModel::of(mode, Estimator(situation, workers))->step_seconds(plan);
+    return CostModel::of(mode, Estimator(input, workers))->step_seconds(plan);
   }
 
-  Situation situation{.batch = {16}, .float32_bytes = 4};
+  PlannerInput input{.batch = {16}, .float32_bytes = 4};
   Candidates workers;
 };
 
@@ -35,13 +35,13 @@ TEST_F(Costs, OnlyAMergeBetweenHostsHidesBehindTheSteps) {
 
 TEST_F(Costs, ANewGroupCostsWhatTheStepsLoseWhileItForms) {
   for (Candidate& worker : workers) worker.has_weights = worker.has_optimizer = true;
-  situation.backends = {.is_asked_for = true, .forming_seconds = 4};
-  for (const Candidate& worker : workers) situation.backends.placements[worker.id] = {};
+  input.backends = {.is_asked_for = true, .forming_seconds = 4};
+  for (const Candidate& worker : workers) input.backends.placements[worker.id] = {};
   const Plan plan{Mode::Exact, {{{0}, 8}, {{1}, 8}}};
-  const Estimator estimator(situation, workers);
+  const Estimator estimator(input, workers);
   const auto model = CostModel::of(plan.mode, estimator);
   EXPECT_NEAR(model->change_seconds(plan), 4 * (1 - 0.085 / 0.13), 1e-6);
-  situation.backends.group = plan.workers();
+  input.backends.group = plan.workers();
   EXPECT_EQ(model->change_seconds(plan), 0);
 }
 
@@ -49,7 +49,7 @@ TEST_F(Costs, ATrialCoversItsStepsAndAPlanThatLosesAWorkerEnds) {
   workers[1].time.reset();
   workers[1].link.round_trip = 1;
   for (const Mode mode : {Mode::Exact, Mode::Local}) {
-    const Estimator estimator(situation, workers);
+    const Estimator estimator(input, workers);
     const auto model = CostModel::of(mode, estimator);
     Plan plan = model->plans(estimator.all).at(0);
     EXPECT_GT(plan.shares.at({1}), 1U);

@@ -15,7 +15,7 @@ using protocol::Mode;
 constexpr double kAloneRound = 0.25;  // seconds
 constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
 constexpr double kCheapBits = 0.3;  // Fewer bits save hardly any time on a host.
-constexpr double kMostBits = 2;
+constexpr double kMaxBits = 2;
 constexpr double kLinkShare = 0.8;         // Share of a round for which its merge should travel.
 constexpr double kSecondsPerBit = 1.5e-9;  // A host's time for sending and applying messages.
 // Least gain for which merges become rarer than the steps. Their harm differs widely by task.
@@ -71,7 +71,7 @@ std::string sitting_out_text(const Estimator& estimator, const Plan& plan) {
     if (!plan.shares.contains(id)) out.push_back(cat(id));
   }
   if (out.empty()) return "";
-  const std::optional<Refusal> refusal = estimator.situation.refusal;
+  const std::optional<Refusal> refusal = estimator.input.refusal;
   return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
              out.size() == 1 ? " sits" : " sit", " out, ",
              refusal ? "because " + refusal_text(*refusal) : "being too slow or too far away");
@@ -87,11 +87,11 @@ std::string resizing_text(const Candidates& all) {
 std::string split_text(const Estimator& estimator, const Plan& plan, double step,
                        const std::string& action) {
   const std::string why =
-      estimator.situation.user.merges || estimator.situation.user.forces_sharing
+      estimator.input.user.merges || estimator.input.user.forces_sharing
           ? "as you have asked"
           : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
                 " beside a step of ", time_text(step));
-  const sync::Batching& batch = estimator.situation.batch;
+  const sync::Batching& batch = estimator.input.batch;
   const bool keeps_batches = batch.grain > 1 && batch.multiple % batch.grain == 0;
   const char* const division =
       keeps_batches ? "share the batches of each step" : "split each batch";
@@ -105,7 +105,7 @@ class GradientModel final : public CostModel {
   using CostModel::CostModel;
 
   std::optional<Plan> exact(std::span<const Candidate> workers, Participation participation) const {
-    Plan plan{.mode = Mode::Exact, .encoding = situation_.lossless()};
+    Plan plan{.mode = Mode::Exact, .encoding = input_.lossless()};
     if (!split(plan, workers, participation, Traffic::Gradients)) return std::nullopt;
     return with_old_sizes(std::move(plan));
   }
@@ -114,7 +114,7 @@ class GradientModel final : public CostModel {
     std::vector<Plan> found;
     if (auto plan = exact(workers, estimator_.participation)) found.push_back(std::move(*plan));
     // A worker that is too slow for average samples may still take the shortest micro-batch.
-    const bool has_costs = situation_.costs != nullptr && !situation_.costs->is_empty();
+    const bool has_costs = input_.costs != nullptr && !input_.costs->is_empty();
     if (has_costs && estimator_.participation == Participation::Useful) {
       if (auto plan = exact(workers, Participation::Punctual)) found.push_back(std::move(*plan));
     }
@@ -131,7 +131,7 @@ class GradientModel final : public CostModel {
 
   std::string explain(const Plan& plan) const override {
     std::string action = "make exact steps";
-    if (const std::string backend = situation_.backend(plan); !backend.empty()) {
+    if (const std::string backend = input_.backend(plan); !backend.empty()) {
       action += cat(" over ", backend, " (not encrypted)");
     } else if (estimator_.is_remote(plan)) {
       action += " over TLS";
@@ -174,8 +174,8 @@ class AloneModel final : public CostModel {
   // Says what would let a second worker help.
   std::string obstacle() const {
     if (estimator_.all.size() == 1) return "no other worker is there";
-    if (situation_.is_indivisible()) return "its batch cannot be divided";
-    if (situation_.refusal) return refusal_text(*situation_.refusal);
+    if (input_.is_indivisible()) return "its batch cannot be divided";
+    if (input_.refusal) return refusal_text(*input_.refusal);
     const GradientModel gradients(estimator_);
     const auto plan = gradients.exact(estimator_.all, Participation::Useful);
     if (!plan) {
@@ -207,8 +207,7 @@ class MergeModel final : public CostModel {
   }
 
   std::optional<Plan> renew(Plan current) const override {
-    if (!rules_of(situation_.activity).is_typical || !covers_its_steps(current))
-      return std::nullopt;
+    if (!rules_of(input_.activity).is_typical || !covers_its_steps(current)) return std::nullopt;
     fit_encoding(current);
     return current;
   }
@@ -218,8 +217,7 @@ class MergeModel final : public CostModel {
     const double network = exchange(plan, plan.encoding);
     // Within one host, the exchange uses the cores that train, so it cannot overlap with the steps.
     if (!estimator_.is_remote(plan)) return own + network / real(plan.steps);
-    const double at_epoch_end =
-        situation_.epoch_steps > 0 ? network / real(situation_.epoch_steps) : 0;
+    const double at_epoch_end = input_.epoch_steps > 0 ? network / real(input_.epoch_steps) : 0;
     return std::max(own, network / real(plan.steps)) + at_epoch_end;
   }
 
@@ -237,7 +235,7 @@ class MergeModel final : public CostModel {
  private:
   // Chooses the steps between two messages. It stops at the first longer round that is worse.
   Plan with_best_round(Plan plan) const {
-    const std::optional<std::uint64_t>& given = situation_.user.merge_steps;
+    const std::optional<std::uint64_t>& given = input_.user.merge_steps;
     const bool is_under_way =
         std::ranges::all_of(estimator_.members(plan), &Candidate::has_weights);
     std::optional<std::pair<double, Plan>> best;
@@ -271,11 +269,11 @@ class MergeModel final : public CostModel {
   }
 
   double exchange(const Plan& plan, Encoding encoding) const {
-    return situation_.corrections.merge_seconds(situation_, estimator_.members(plan), encoding);
+    return input_.corrections.merge_seconds(input_, estimator_.members(plan), encoding);
   }
 
   double host_seconds_per_bit() const {
-    return kSecondsPerBit * situation_.float32_bytes / sizeof(float);
+    return kSecondsPerBit * input_.float32_bytes / sizeof(float);
   }
 
   void fit_encoding(Plan& plan) const {
@@ -286,7 +284,7 @@ class MergeModel final : public CostModel {
 
   // A merge must be back before the next one is due. Within one host, encoding would save nothing.
   Encoding fitting_encoding(const Plan& plan) const {
-    const Compression wanted = situation_.user.compression.value_or(
+    const Compression wanted = input_.user.compression.value_or(
         estimator_.is_remote(plan) ? Compression::Sparse : Compression::Float32);
     if (!compression::is_lossy(wanted)) return {};
     const double seconds = kLinkShare * compute(plan, Traffic::Merges) * real(plan.steps);
@@ -294,13 +292,13 @@ class MergeModel final : public CostModel {
     // Further bits would cost more time than they gain in learning.
     const double useful = std::clamp(
         std::sqrt(0.5 * kLossOfOneBit * real(plan.steps) * seconds / host_seconds_per_bit()),
-        kCheapBits, kMostBits);
+        kCheapBits, kMaxBits);
     double bits = 1;
     for (int i = 0; i < 2; ++i) {  // The time is nearly linear in the bits.
       const double transfer = std::max(exchange(plan, {wanted, bits}) - latency, 1e-12);
-      bits = std::clamp(bits * (seconds - latency) / transfer, kLeastBits, useful);
+      bits = std::clamp(bits * (seconds - latency) / transfer, kMinBits, useful);
     }
-    return {wanted, std::round(bits / kLeastBits) * kLeastBits};
+    return {wanted, std::round(bits / kMinBits) * kMinBits};
   }
 };
 

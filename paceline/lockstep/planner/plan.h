@@ -12,7 +12,7 @@ namespace paceline::core::lockstep {
 
 // Bits per weight of a closing merge, after which a script validates or saves the model.
 inline constexpr double kClosingBits = 8.25;
-inline constexpr double kLeastBits = 8.25 / 120;  // The codec has the multiples of this.
+inline constexpr double kMinBits = 8.25 / 120;  // The codec has the multiples of this.
 
 // The kind of data that a round exchanges.
 enum class Traffic : std::uint8_t { Nothing, Gradients, Merges };

@@ -73,11 +73,11 @@ struct Loads {
 }  // namespace
 
 void SampleCosts::take(const protocol::Costs& costs, std::uint64_t run_step) {
-  constexpr std::uint64_t kMostSteps = 4096;
-  constexpr std::uint64_t kMostCosts = 1U << 22U;
+  constexpr std::uint64_t kMaxStepsAhead = 4096;
+  constexpr std::uint64_t kMaxCosts = 1U << 22U;
   if (units_ % grain_ != 0) return;
   const std::size_t count = units_ / grain_;
-  const std::uint64_t end = run_step + std::min(kMostSteps, kMostCosts / count);
+  const std::uint64_t end = run_step + std::min(kMaxStepsAhead, kMaxCosts / count);
   std::span<const float> left = costs.micro_batches;
   for (std::uint64_t step = costs.step; step < end && left.size() >= count; ++step) {
     steps_[step].assign(left.data(), left.data() + count);

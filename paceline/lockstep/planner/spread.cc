@@ -12,7 +12,7 @@ namespace {
 
 constexpr double kSpreadGain = 1.1;  // Least speed-up of aggregators over the coordinator.
 constexpr double kFarSlower = 2;     // Slowdown from which a link counts as unusual.
-constexpr double kLeastSliceBucket = 8U << 10U;    // floats
+constexpr double kMinSliceBucket = 8U << 10U;      // floats
 constexpr double kLargestSliceBucket = 1U << 20U;  // floats
 constexpr double kWantedStripes = 32;
 constexpr double kWindowShare = 0.25;  // Largest share of its buckets that an aggregator keeps.
@@ -21,8 +21,8 @@ constexpr double kWindowRoundTrips = 4;
 constexpr Duration kFirstPause = std::chrono::seconds(10);
 constexpr std::uint32_t kMaxPauseDoublings = 6;
 constexpr Duration kForgiven = std::chrono::minutes(20);  // after the end of the last pause
-constexpr Duration kLeastPatience = std::chrono::seconds(10);
-constexpr double kPatienceOverEstimate = 5;
+constexpr Duration kMinExchangeTimeout = std::chrono::seconds(10);
+constexpr double kTimeoutOverEstimate = 5;
 
 // A machine that takes part in an exchange.
 struct Site {
@@ -112,27 +112,27 @@ void balance(std::span<Site> sites, double workers) {
 
 }  // namespace
 
-std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
+std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidate> workers,
                              Encoding encoding) {
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return std::nullopt;
-  std::vector<Site> sites = sites_of(situation.machines, workers);
+  std::vector<Site> sites = sites_of(input.machines, workers);
   if (std::ranges::all_of(sites, [](const Site& site) { return site.machine->servers.empty(); }))
     return std::nullopt;
   equalize_links(sites);
   const auto count = static_cast<double>(workers.size());
-  const double bytes = situation.bytes(encoding);
+  const double bytes = input.bytes(encoding);
   double round_trip = 0;
   for (const Candidate& worker : workers) round_trip = std::max(round_trip, worker.link.round_trip);
 
   for (Site& site : sites) site.share = site.machine->is_local ? 1 : 0;
-  const double central = round_trip + bytes * busiest(sites, count) * (1 + 1 / situation.buckets);
+  const double central = round_trip + bytes * busiest(sites, count) * (1 + 1 / input.buckets);
   balance(sites, count);
   const double transfer = bytes * busiest(sites, count);
   Spread result{.seconds = 2 * round_trip + transfer};
   if (kSpreadGain * result.seconds > central) return std::nullopt;
 
   const double largest = std::ranges::max(sites, {}, &Site::share).share;
-  const double floats = situation.float32_bytes / sizeof(float);
+  const double floats = input.float32_bytes / sizeof(float);
   double sum = 0;
   for (const Site& site : sites) {
     const auto slice = static_cast<std::uint32_t>(site.share / largest * protocol::kMaxSlice + 0.5);
@@ -142,9 +142,9 @@ std::optional<Spread> spread(const Situation& situation, std::span<const Candida
   }
   const auto owners = static_cast<double>(result.owners.size());
   if (floats < owners) return std::nullopt;
-  const double most = std::floor(bytes / sizeof(float) / kLeastSliceBucket / owners);
+  const double max_stripes = std::floor(bytes / sizeof(float) / kMinSliceBucket / owners);
   const double fewest = std::ceil(floats * protocol::kMaxSlice / sum / kLargestSliceBucket);
-  const double stripes = std::max(std::clamp(most, 1.0, kWantedStripes), fewest);
+  const double stripes = std::max(std::clamp(max_stripes, 1.0, kWantedStripes), fewest);
   // The window must keep the links busy while the first means are on their way.
   const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);
   result.slicing.stripes = static_cast<std::uint32_t>(stripes);
@@ -176,13 +176,13 @@ std::vector<Machine> Aggregators::usable(std::vector<Machine> machines) const {
 }
 
 // The links may be much slower than they seemed. So a run that has had to give up waits longer.
-Duration Aggregators::patience(double seconds) const {
+Duration Aggregators::timeout(double seconds) const {
   std::uint32_t failures = 0;
   for (const auto& [aggregator, pause] : pauses_) {
     if (out_.now() - pause.until < kForgiven) failures = std::max(failures, pause.doublings + 1);
   }
-  return kLeastPatience +
-         from_seconds(std::min(kPatienceOverEstimate * seconds * (1U << failures), 1e6));
+  return kMinExchangeTimeout +
+         from_seconds(std::min(kTimeoutOverEstimate * seconds * (1U << failures), 1e6));
 }
 
 }  // namespace paceline::core::lockstep

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "paceline/core/outbox.h"
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 // This file decides which aggregator owns how much of an exchange.
 namespace paceline::core::lockstep {
@@ -21,7 +21,7 @@ struct Spread {
 
 // Returns the slices that keep the busiest link least busy. It returns null if the coordinator
 // alone would be about as fast. Invariant: Layout::sliced() accepts the result.
-std::optional<Spread> spread(const Situation& situation, std::span<const Candidate> workers,
+std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidate> workers,
                              Encoding encoding);
 
 // Remembers which aggregators have failed. Each failure doubles the pause before the next try.
@@ -33,7 +33,7 @@ class Aggregators {
   // Returns the machines without the aggregators that pause or are on an absent machine.
   std::vector<Machine> usable(std::vector<Machine> machines) const;
   // Returns the time after which an exchange that should take `seconds` counts as stuck.
-  Duration patience(double seconds) const;
+  Duration timeout(double seconds) const;
 
  private:
   struct Pause {

@@ -13,13 +13,13 @@ struct Spreading : ::testing::Test {
   void add(double megabits, bool has_aggregator = true) {
     const auto rank = static_cast<std::uint32_t>(workers.size());
     workers.push_back({.id = {rank}, .link = {1e-3, 8e-6 / megabits}, .is_remote = rank > 0});
-    situation.machines.push_back({.first_worker = rank, .workers = 1, .is_local = rank == 0});
-    if (has_aggregator) situation.machines.back().servers = {rank};
+    input.machines.push_back({.first_worker = rank, .workers = 1, .is_local = rank == 0});
+    if (has_aggregator) input.machines.back().servers = {rank};
   }
-  Spread chosen() { return spread(situation, workers, {}).value(); }
-  double seconds() { return exchange_seconds(situation, workers, {}); }
+  Spread chosen() { return spread(input, workers, {}).value(); }
+  double seconds() { return exchange_seconds(input, workers, {}); }
 
-  Situation situation{.float32_bytes = 1e8, .buckets = 24};
+  PlannerInput input{.float32_bytes = 1e8, .buckets = 24};
   std::vector<Candidate> workers;
 };
 
@@ -39,14 +39,14 @@ TEST_F(Spreading, ASlowHostAndOneThatNobodyReachesOwnNothing) {
 
 TEST_F(Spreading, TheCoordinatorKeepsATinyModel) {
   for (int i = 0; i < 8; ++i) add(100);
-  situation.float32_bytes = 1000;
-  EXPECT_FALSE(spread(situation, workers, {}));
+  input.float32_bytes = 1000;
+  EXPECT_FALSE(spread(input, workers, {}));
 }
 
 TEST_F(Spreading, TheWindowIsAQuarterIfThatFitsAnAggregator) {
   for (int i = 0; i < 4; ++i) add(100);
   EXPECT_EQ(chosen().slicing.window, chosen().slicing.stripes / 4);
-  situation.float32_bytes = 3e10;
+  input.float32_bytes = 3e10;
   EXPECT_EQ(chosen().slicing.window, kMaxWindow);
 }
 

@@ -12,8 +12,8 @@ constexpr double kAllowedSteps = 1.6;
 constexpr double kAllowedSeconds = 0.9;
 constexpr double kKeptSeconds = 0.2;  // Credit that a wait in vain leaves for a later try.
 // Limit of the savings, so that old gains do not hide new losses for long.
-constexpr double kMostSavedSteps = 50;
-constexpr double kMostSavedSeconds = 10;
+constexpr double kMaxSavedSteps = 50;
+constexpr double kMaxSavedSeconds = 10;
 constexpr double kDoubtfulGain = 0.15;   // Share of a step. Only a gain beyond it secures a loan.
 constexpr double kLoanShare = 0.3;       // of that gain
 constexpr double kNoise = 0.05;          // Share of a step. A smaller gain pays back nothing.
@@ -35,8 +35,8 @@ void TimeBudget::record(const Interval& interval) {
   const double gain = interval.alone - interval.elapsed;
   alone_ += interval.alone;
   usual_step_ = std::lerp(step_, usual_step_, std::exp(-interval.steps / kRecoverySteps));
-  const double most = kMostSavedSeconds + kMostSavedSteps * step_ + kAllowedShare * alone_;
-  balance_ = std::min(most, balance_ + gain + kAllowedShare * interval.alone);
+  const double max_balance = kMaxSavedSeconds + kMaxSavedSteps * step_ + kAllowedShare * alone_;
+  balance_ = std::min(max_balance, balance_ + gain + kAllowedShare * interval.alone);
   auto& [seconds, steps, largest, has_gained] = shortfall_;
   if (interval.expected_gain) {
     const double missed = *interval.expected_gain * interval.steps - gain;

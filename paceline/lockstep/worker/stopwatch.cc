@@ -65,9 +65,9 @@ void Stopwatch::count_step(Lap lap) {
 // A run may have only one whole step. If that takes far longer than all its parts together, the
 // script has also validated, compiled or stalled in it, and the step is not timed.
 double Stopwatch::time_whole(const Lap& lap) {
-  constexpr double kMostOverParts = 1.5;
+  constexpr double kMaxOverParts = 1.5;
   const double parts = last_.step && !last_.is_whole ? last_.usual / share_of(last_) : HUGE_VAL;
-  if (lap.seconds / lap.cost > kMostOverParts * parts) return parts;
+  if (lap.seconds / lap.cost > kMaxOverParts * parts) return parts;
   if (lap.is_complete) {
     whole_.add(lap.seconds / lap.cost);
     ++whole_steps_;

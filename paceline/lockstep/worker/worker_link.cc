@@ -75,12 +75,13 @@ void WorkerLink::share_decisions(Payload decisions) {
 }
 
 void WorkerLink::receive_evaluation(const Payload& payload) {
-  constexpr std::size_t kMostMessages = 1024;
-  constexpr std::size_t kMostBytes = 64U << 20U;
+  constexpr std::size_t kMaxMessages = 1024;
+  constexpr std::size_t kMaxEvaluationBytes = 64U << 20U;
   if (!payload) return;
   evaluations_.push_back(payload);
   evaluation_bytes_ += size_of(payload);
-  while (evaluations_.size() > kMostMessages || evaluation_bytes_ > kMostBytes) take_evaluation();
+  while (evaluations_.size() > kMaxMessages || evaluation_bytes_ > kMaxEvaluationBytes)
+    take_evaluation();
 }
 
 Payload WorkerLink::take_evaluation() {

@@ -60,8 +60,8 @@ void DecisionLog::done(std::uint32_t index, std::uint64_t number, std::uint64_t 
   if (number > server.done) server.sent = out_.now();
   server.done = std::max(server.done, number);
   server.repeated = std::max(server.repeated, repeated);
-  const std::uint64_t least = done();
-  while (!kept_.empty() && kept_.front().number <= least) kept_.pop_front();
+  const std::uint64_t min_done = done();
+  while (!kept_.empty() && kept_.front().number <= min_done) kept_.pop_front();
 }
 
 std::uint64_t DecisionLog::repeated() const {

@@ -89,17 +89,17 @@ TEST_F(UpdateRuleTest, EachWholeBatchOfAScriptIsAnUpdateOfTwoStepsOverTheWorkers
     make("elastic_bsp:1", workers, 1000);
     start();
     std::vector<protocol::Update> updates;
-    std::size_t most_at_once = 0;
+    std::size_t max_at_once = 0;
     for (std::uint32_t push = 0; push < 30 * workers; ++push) {
       const std::uint32_t worker = push % workers;
       if (worker == 0) now_ += milliseconds(10);
       const auto decides = sent<protocol::Decide>(held({{worker}, worker + 1, push / workers}, 1));
       if (decides.empty()) continue;
       updates.insert(updates.end(), decides[0].updates.begin(), decides[0].updates.end());
-      most_at_once = std::max(most_at_once, decides[0].updates.size());
+      max_at_once = std::max(max_at_once, decides[0].updates.size());
     }
     ASSERT_THAT(updates, SizeIs(30 * workers));
-    EXPECT_EQ(most_at_once, workers) << "there was a barrier";
+    EXPECT_EQ(max_at_once, workers) << "there was a barrier";
     for (const protocol::Update& update : updates) {
       EXPECT_NEAR(update.lr, 0.1 * share, 1e-7);
       EXPECT_NEAR(update.share, 1.0 / workers, 1e-7) << "buffers move by the workers' mean";

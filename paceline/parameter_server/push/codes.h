@@ -46,7 +46,7 @@ class CodeLibrary {
   // Fails, and says what is allowed, if no such code exists for this number of workers.
   virtual Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const = 0;
   // These two require that the coding names a code.
-  virtual Result<std::shared_ptr<PushMaker>> maker(const MakerOptions& options) const = 0;
+  virtual Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const = 0;
   virtual Result<std::unique_ptr<PushMerger>> merger(
       const protocol::Configure& configure) const = 0;
 };

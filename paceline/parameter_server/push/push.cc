@@ -26,9 +26,9 @@ Error no_codes(const protocol::Coding& coding) {
 }
 
 // A plain push is the gradient of one batch. If the batch fails, the push has no samples.
-class PlainMaker final : public PushMaker {
+class PlainEncoder final : public GradientEncoder {
  public:
-  explicit PlainMaker(const MakerOptions& options)
+  explicit PlainEncoder(const EncoderOptions& options)
       : pool_(*options.pool), seed_(options.seed), tensors_(options.tensors) {}
 
   GradientComputed make(Trainer& trainer, const Compute& compute,
@@ -151,9 +151,9 @@ std::optional<std::uint32_t> slot_in(const protocol::Coding& coding, WorkerId wo
   return static_cast<std::uint32_t>(found - coding.ranks.begin());
 }
 
-std::uint32_t PushMaker::gradients(std::uint64_t, std::uint64_t) const { return 1; }
+std::uint32_t GradientEncoder::gradients(std::uint64_t, std::uint64_t) const { return 1; }
 
-Result<Payload> PushMaker::more(std::uint32_t, const protocol::Extend&) { return Payload(); }
+Result<Payload> GradientEncoder::more(std::uint32_t, const protocol::Extend&) { return Payload(); }
 
 std::vector<std::span<const float>> views_of(const std::vector<Payload>& shards) {
   std::vector<std::span<const float>> views;
@@ -181,7 +181,7 @@ GradientComputed carry_out(const Compute& compute, Trainer& trainer,
                            const std::atomic<bool>& cancelled) {
   try {
     trainer.offer_exact(compute.exact_parameters);
-    return compute.maker->make(trainer, compute, cancelled);
+    return compute.encoder->make(trainer, compute, cancelled);
   } catch (const std::bad_alloc&) {
     return {.step = compute.step, .error = kNoMemory};
   }
@@ -190,7 +190,7 @@ GradientComputed carry_out(const Compute& compute, Trainer& trainer,
 MoreComputed carry_out(const ComputeMore& more) {
   MoreComputed computed{.server = more.server, .answer = {more.question.push}};
   try {
-    const auto payload = more.maker->more(more.server, more.question);
+    const auto payload = more.encoder->more(more.server, more.question);
     if (payload) {
       computed.payload = *payload;
     } else {
@@ -202,14 +202,14 @@ MoreComputed carry_out(const ComputeMore& more) {
   return computed;
 }
 
-Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
-                                                   const CodeLibrary* codes) {
+Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOptions& options,
+                                                               const CodeLibrary* codes) {
   if (options.coding.spec.empty())
-    return with_quantization(std::make_shared<PlainMaker>(options), options);
+    return with_quantization(std::make_shared<PlainEncoder>(options), options);
   if (codes == nullptr) return fail(no_codes(options.coding));
   if (!slot_in(options.coding, options.worker))
-    return std::make_shared<PlainMaker>(options);  // It gets no step.
-  return codes->maker(options);
+    return std::make_shared<PlainEncoder>(options);  // It gets no step.
+  return codes->encoder(options);
 }
 
 Result<std::unique_ptr<PushMerger>> make_push_merger(const protocol::Configure& configure,

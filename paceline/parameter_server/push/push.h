@@ -23,7 +23,7 @@
 // Otherwise each code would need its own worker and server, with all their handling of faults.
 //
 // A push is what a worker sends to the servers for one step, with one payload for each shard. It is
-// one gradient or a coded sum of gradients (coded/). Each kind has a PushMaker for
+// one gradient or a coded sum of gradients (coded/). Each kind has a GradientEncoder for
 // the worker and a PushMerger for the server.
 namespace paceline::core::ps {
 
@@ -38,22 +38,22 @@ void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
 // ---- the worker's side ----
 
 // A worker knows this once the coordinator has welcomed it.
-struct MakerOptions {
+struct EncoderOptions {
   WorkerId worker;
   std::uint64_t seed = 0;               // The run's seed.
   std::vector<protocol::Shard> shards;  // In the order of the flat vector.
   std::vector<Tensor> tensors;
   protocol::Coding coding;
-  BufferPool* pool = nullptr;  // Must outlive the maker.
+  BufferPool* pool = nullptr;  // Must outlive the encoder.
 };
 
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);
 optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer);
 
-// A maker makes the pushes of one incarnation of a worker.
-class PushMaker {
+// An encoder makes the pushes of one incarnation of a worker.
+class GradientEncoder {
  public:
-  virtual ~PushMaker() = default;
+  virtual ~GradientEncoder() = default;
 
   // Any thread may call this.
   // Counts the gradients that a step of `count` samples computes, one after the other.
@@ -80,8 +80,8 @@ MoreComputed carry_out(const ComputeMore& more);
 
 // Makes pushes of the kind that the run's coding names. If codes is null, a run with a code is an
 // error.
-Result<std::shared_ptr<PushMaker>> make_push_maker(const MakerOptions& options,
-                                                   const CodeLibrary* codes);
+Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOptions& options,
+                                                               const CodeLibrary* codes);
 
 // ---- the server's side ----
 

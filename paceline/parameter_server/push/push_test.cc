@@ -106,9 +106,9 @@ TEST(PlainPush, ABatchThatFailsCostsOnlyItself) {
 
 TEST(Push, ARunWithACodeIsRefusedWhereThereAreNone) {
   HeapPool pool;
-  const auto maker = make_push_maker({.coding = {"frc:s=1", 4, 1}, .pool = &pool}, nullptr);
-  ASSERT_FALSE(maker);
-  EXPECT_THAT(to_string(maker.error()), HasSubstr("the gradient code 'frc:s=1'"));
+  const auto encoder = make_gradient_encoder({.coding = {"frc:s=1", 4, 1}, .pool = &pool}, nullptr);
+  ASSERT_FALSE(encoder);
+  EXPECT_THAT(to_string(encoder.error()), HasSubstr("the gradient code 'frc:s=1'"));
   EXPECT_FALSE(make_push_merger({.coding = {"frc:s=1", 4, 1}}, nullptr));
 }
 

@@ -42,7 +42,7 @@ struct Quantization : ::testing::Test, Trainer {
     const Compute compute{.count = 1,
                           .parameters = {pool.take(kFloats * sizeof(float))},
                           .heads = {{.push_compression = type}},
-                          .maker = maker};
+                          .encoder = encoder};
     const PushPart part = carry_out(compute, *this, false).parts.at(0);
     pushed_bytes = size_of(part.payload);
     const Payload decoded = decode_push(part.compression, part.payload, parts, pool).value();
@@ -53,8 +53,9 @@ struct Quantization : ::testing::Test, Trainer {
   TrainerInfo model{{{"variance", {3}, TensorKind::Buffer}, {"weight", {200}}, {"bias", {100}}}};
   std::vector<protocol::Shard> shards{{.count = kFloats}};
   std::vector<ShardPart> parts = parts_in(model.tensors, 0, kFloats);
-  std::shared_ptr<PushMaker> maker =
-      make_push_maker({.shards = shards, .tensors = model.tensors, .pool = &pool}, nullptr).value();
+  std::shared_ptr<GradientEncoder> encoder =
+      make_gradient_encoder({.shards = shards, .tensors = model.tensors, .pool = &pool}, nullptr)
+          .value();
   std::vector<float> values = std::vector<float>(kFloats);
   std::size_t pushed_bytes = 0;
 };

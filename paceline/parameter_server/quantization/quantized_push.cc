@@ -65,9 +65,9 @@ class PushEncoder {
   std::size_t final_from_ = 0;
 };
 
-class QuantizingMaker final : public PushMaker {
+class QuantizingEncoder final : public GradientEncoder {
  public:
-  QuantizingMaker(std::shared_ptr<PushMaker> plain, MakerOptions options)
+  QuantizingEncoder(std::shared_ptr<GradientEncoder> plain, EncoderOptions options)
       : plain_(std::move(plain)), options_(std::move(options)) {}
 
   GradientComputed make(Trainer& trainer, const Compute& compute,
@@ -102,7 +102,7 @@ class QuantizingMaker final : public PushMaker {
   }
 
   // The run clips or drops a spike by its norm. The spike's residual would pass that check with the
-  // next push, whose norm covers only the new gradient. So the maker discards such a residual.
+  // next push, whose norm covers only the new gradient. So the encoder discards such a residual.
   void finish(GradientComputed& computed) {
     constexpr double kSpike = 8;  // An Int4 residual has about an eighth of its gradient's norm.
     const bool follows_spike = std::exchange(last_norm_, computed.norm) > kSpike * computed.norm;
@@ -115,17 +115,17 @@ class QuantizingMaker final : public PushMaker {
     }
   }
 
-  std::shared_ptr<PushMaker> plain_;
-  MakerOptions options_;
+  std::shared_ptr<GradientEncoder> plain_;
+  EncoderOptions options_;
   std::map<std::uint32_t, PushEncoder> encoders_;  // By shard.
   double last_norm_ = 0;
 };
 
 }  // namespace
 
-std::shared_ptr<PushMaker> with_quantization(std::shared_ptr<PushMaker> plain,
-                                             const MakerOptions& options) {
-  return std::make_shared<QuantizingMaker>(std::move(plain), options);
+std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncoder> plain,
+                                                   const EncoderOptions& options) {
+  return std::make_shared<QuantizingEncoder>(std::move(plain), options);
 }
 
 Result<Payload> decode_push(Compression type, const Payload& payload,

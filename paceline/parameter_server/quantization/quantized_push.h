@@ -11,9 +11,9 @@
 // the same bytes.
 namespace paceline::core::ps {
 
-// Wraps a maker of float32 gradients. It quantizes the shards whose Parameters ask for that.
-std::shared_ptr<PushMaker> with_quantization(std::shared_ptr<PushMaker> plain,
-                                             const MakerOptions& options);
+// Wraps an encoder of float32 gradients. It quantizes the shards whose Parameters ask for that.
+std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncoder> plain,
+                                                   const EncoderOptions& options);
 
 // Returns the payload of a push in float32.
 Result<Payload> decode_push(Compression type, const Payload& payload,

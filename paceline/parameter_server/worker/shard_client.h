@@ -78,7 +78,7 @@ class ShardClient {
   bool holds_push() const;
   // A server may want more of a push that is not made yet. Then its question waits.
   void take(std::uint32_t server, const protocol::Extend& question);
-  std::optional<ComputeMore> next_question();  // The caller adds the maker.
+  std::optional<ComputeMore> next_question();  // The caller adds the encoder.
   void answer(const MoreComputed& computed);
 
   // ---- repetition. awaited: the worker waits for the parameters of that step.

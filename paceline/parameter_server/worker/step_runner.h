@@ -17,7 +17,7 @@ class StepRunner {
   explicit StepRunner(Incarnation incarnation) : incarnation_(incarnation) {}
 
   void take(const protocol::Lease& lease);
-  // Begins next_step(). Null: its lease is missing. The caller adds the maker and the parameters.
+  // Begins next_step(). Null: its lease is missing. The caller adds the encoder and the parameters.
   std::optional<Compute> begin();
   enum class Cancelled : std::uint8_t { Nothing, NextStep, LastStep };
   Cancelled cancel(Step step);

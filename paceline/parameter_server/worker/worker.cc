@@ -142,19 +142,19 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
 
 Status Worker::begin_stay(const protocol::Welcome& welcome) {
   if (auto ok = check_shards(welcome.shards, options_.trainer.parameter_count()); !ok) return ok;
-  auto maker = make_push_maker({.worker = options_.id,
-                                .seed = welcome.seed,
-                                .shards = welcome.shards,
-                                .tensors = options_.trainer.tensors,
-                                .coding = welcome.coding,
-                                .pool = &pool_},
-                               options_.codes);
-  if (!maker) return paceline::fail(maker.error());
+  auto encoder = make_gradient_encoder({.worker = options_.id,
+                                        .seed = welcome.seed,
+                                        .shards = welcome.shards,
+                                        .tensors = options_.trainer.tensors,
+                                        .coding = welcome.coding,
+                                        .pool = &pool_},
+                                       options_.codes);
+  if (!encoder) return paceline::fail(encoder.error());
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
   backoff_.reset(out_.now());
   links_.connect(welcome.shards, out_);
   script_.use_servers(welcome.shards);
-  stay_.emplace(Stay{welcome.incarnation, std::move(*maker), StepRunner(welcome.incarnation),
+  stay_.emplace(Stay{welcome.incarnation, std::move(*encoder), StepRunner(welcome.incarnation),
                      ShardClient(out_, links_, welcome.incarnation, welcome.shards),
                      PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
   return {};
@@ -218,15 +218,15 @@ Received Worker::decoded(Received received) const {
 void Worker::compute_next() {
   if (!stay_ || !slot_.is_free()) return;
   if (std::optional<ComputeMore> more = stay_->shards.next_question()) {
-    more->maker = stay_->maker;
+    more->encoder = stay_->encoder;
     slot_.begin_task();
     return out_.emit(std::move(*more));
   }
   if (leaving_ || !stay_->shards.has_parameters()) return;
   std::optional<Compute> compute = stay_->steps.begin();
   if (!compute) return;
-  compute->maker = stay_->maker;
-  compute->gradients = stay_->gradients = stay_->maker->gradients(compute->count, compute->batch);
+  compute->encoder = stay_->encoder;
+  compute->gradients = stay_->gradients = stay_->encoder->gradients(compute->count, compute->batch);
   stay_->shards.move_parameters_to(*compute);
   compute->exact_parameters = stay_->pulls.take_exact();
   slot_.begin_batch(*compute, out_.now());

@@ -50,7 +50,7 @@ struct WorkerOptions {
 // Without its coordinator the worker finishes the step that it has begun, and begins no other. The
 // next Welcome says whether that step counts.
 //
-// Invariants: (1) nothing of one incarnation reaches the next; (2) the maker keeps what the last
+// Invariants: (1) nothing of one incarnation reaches the next; (2) the encoder keeps what the last
 // push was made of until the next step begins, because a server may ask for more of it.
 class Worker {
  public:
@@ -68,7 +68,7 @@ class Worker {
   // All that belongs to one incarnation.
   struct Stay {
     Incarnation incarnation = 0;
-    std::shared_ptr<PushMaker> maker;
+    std::shared_ptr<GradientEncoder> encoder;
     StepRunner steps;
     ShardClient shards;
     PullDecoder pulls;

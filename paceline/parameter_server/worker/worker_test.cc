@@ -338,7 +338,7 @@ TEST_F(WorkerTest, ABatchThatFailsIsPushedWithoutSamplesAndAnErrorEndsIt) {
 
 // ---- a kind of push that servers may want more of ----
 
-class AskedMaker final : public PushMaker {
+class AskedEncoder final : public GradientEncoder {
  public:
   GradientComputed make(Trainer&, const Compute&, const std::atomic<bool>&) override { return {}; }
 };
@@ -347,8 +347,8 @@ class AskedCodes final : public CodeLibrary {
   Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding&) const override {
     return nullptr;
   }
-  Result<std::shared_ptr<PushMaker>> maker(const MakerOptions&) const override {
-    return std::make_shared<AskedMaker>();
+  Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions&) const override {
+    return std::make_shared<AskedEncoder>();
   }
   Result<std::unique_ptr<PushMerger>> merger(const protocol::Configure&) const override {
     return nullptr;

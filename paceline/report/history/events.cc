@@ -5,14 +5,14 @@
 #include <map>
 
 #include "paceline/base/text.h"
-#include "paceline/report/history/occupations.h"
+#include "paceline/report/history/worker_states.h"
 
 namespace paceline::report {
 namespace {
 
 struct EventKind {
   std::string_view name;
-  std::ptrdiff_t most;  // Limit for the kind. All limits add up to 1,000.
+  std::ptrdiff_t max_count;  // Limit for the kind. All limits add up to 1,000.
 };
 constexpr std::array<EventKind, 7> kEventKinds = {{{"joined", 250},
                                                    {"left", 250},
@@ -51,7 +51,7 @@ void EventLog::add(Kind kind, double seconds, std::optional<std::size_t> rank,
   const auto is_same = [&](const Event& old) { return old.kind == kind && old.seconds == seconds; };
   if (kind == Kind::Coordinator && std::ranges::any_of(events_, is_same)) return;
   if (std::ranges::count(events_, kind, &Event::kind) ==
-      kEventKinds[static_cast<std::size_t>(kind)].most) {
+      kEventKinds[static_cast<std::size_t>(kind)].max_count) {
     events_.erase(std::ranges::find(events_, kind, &Event::kind));
   }
   events_.insert(std::ranges::upper_bound(events_, seconds, {}, &Event::seconds),

@@ -51,7 +51,7 @@ void History::add(const Frame& frame) {
     }
   }
   for (const Span& span : frame.spans)
-    spans_.add({span.worker, span.occupation, own_time(span.begin), own_time(span.end)});
+    spans_.add({span.worker, span.state, own_time(span.begin), own_time(span.end)});
   for (const double at : frame.barriers) spans_.add_barrier(own_time(at));
   for (const LeftOut& work : frame.left_out)
     spans_.add_left_out({work.worker, own_time(work.begin), own_time(work.end)});

@@ -8,7 +8,7 @@
 #include "paceline/report/frame.h"
 #include "paceline/report/history/curve.h"
 #include "paceline/report/history/events.h"
-#include "paceline/report/history/occupations.h"
+#include "paceline/report/history/worker_states.h"
 
 namespace paceline::report {
 

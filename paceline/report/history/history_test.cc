@@ -27,11 +27,11 @@ using testing::Not;
 
 constexpr double kBegan = 1.7e9;
 
-Json worker(std::size_t rank, std::array<double, kOccupations> spent, bool is_present = true) {
+Json worker(std::size_t rank, std::array<double, kWorkerStates> spent, bool is_present = true) {
   return {{"rank", rank},
           {"machine", "box"},
           {"present", is_present},
-          {"seconds", occupations_json(spent)}};
+          {"seconds", worker_states_json(spent)}};
 }
 
 // One worker has computed all the time.
@@ -53,7 +53,7 @@ std::vector<std::string> kinds_of(const History& history) {
 TEST(FrameTest, SurvivesItsJsonWithValuesThatAreNotFinite) {
   Frame frame = frame_at(2);
   frame.points = {{"loss", 1, 1.5, -HUGE_VAL, 8}, {"größe\xff\xed\xa0\x80", 2, 2, std::nan("")}};
-  frame.spans = {{7, Occupation::Waiting, 1, 2}};
+  frame.spans = {{7, WorkerState::Waiting, 1, 2}};
   frame.barriers = {1.25};
   frame.left_out = {{7, 0.5, 2}};
   const Json json = through_text(to_json(frame));
@@ -68,7 +68,7 @@ TEST(FrameTest, SurvivesItsJsonWithValuesThatAreNotFinite) {
   for (const auto& [path, value] :
        std::vector<std::pair<std::string, Json>>{{"/seconds", 1e300},
                                                  {"/status", 1},
-                                                 {"/spans/0/1", kOccupations},
+                                                 {"/spans/0/1", kWorkerStates},
                                                  {"/spans/0/0", -1},
                                                  {"/spans/0/3", 0},
                                                  {"/points/0/3", "x"},
@@ -136,18 +136,18 @@ TEST(HistoryTest, LanesAgreeWithEverySecondAndAPageCanFollowThem) {
   constexpr std::array<std::size_t, 2> kJoins = {0, 600};
   std::mt19937 random(2);
   std::array<std::vector<std::size_t>, 2> did;
-  std::array<std::array<double, kOccupations>, 2> spent = {};
+  std::array<std::array<double, kWorkerStates>, 2> spent = {};
   History history;
   std::map<std::pair<int, double>, Json> page;
   std::optional<double> since;
   for (std::size_t second = 0; second < kSeconds; ++second) {
     Frame frame = frame_at(static_cast<double>(second + 1));
     for (std::uint32_t rank = 0; rank < 2 && second >= kJoins[rank]; ++rank) {
-      const std::size_t what = did[rank].emplace_back(random() % kOccupations);
+      const std::size_t what = did[rank].emplace_back(random() % kWorkerStates);
       ++spent[rank][what];
       frame.status["workers"][rank] = worker(rank, spent[rank]);
       frame.spans.push_back(
-          {rank, static_cast<Occupation>(what), frame.seconds - 1, frame.seconds});
+          {rank, static_cast<WorkerState>(what), frame.seconds - 1, frame.seconds});
     }
     history.add(frame);
     if (second % 100 != 99) continue;
@@ -166,7 +166,7 @@ TEST(HistoryTest, LanesAgreeWithEverySecondAndAPageCanFollowThem) {
   Json spans;
   ASSERT_EQ(timeline["overview"]["bucket_seconds"], 8);
   for (std::size_t rank = 0; rank < 2; ++rank) {
-    std::vector<std::array<double, kOccupations>> buckets(kSeconds / 8 + 1);
+    std::vector<std::array<double, kWorkerStates>> buckets(kSeconds / 8 + 1);
     for (std::size_t i = 0; i < did[rank].size(); ++i) {
       const std::size_t second = kJoins[rank] + i;
       buckets[second / 8][did[rank][i]] += second / 8 == kSeconds / 8 ? 25 : 12.5;
@@ -193,7 +193,7 @@ TEST(HistoryTest, AWeekOfAHundredWorkersTakesAboutOneMegabyte) {
       frame.status["workers"][rank] = worker(rank, {now * 0.6, now * 0.15, now * 0.25});
       for (int i = 0; i < 3; ++i)
         frame.spans.push_back(
-            {rank, static_cast<Occupation>(i), now - 3.1234 + i, now - 2.1234 + i});
+            {rank, static_cast<WorkerState>(i), now - 3.1234 + i, now - 2.1234 + i});
     }
     history.add(frame);
   }
@@ -213,7 +213,7 @@ TEST(HistoryTest, TimeGoesOnUnderANewLeaderAndAfterAReload) {
     for (const double now : {10, 20}) {
       Frame frame = frame_at(now);
       frame.points = {{"loss", 100, now, 3}};
-      frame.spans = {{0, Occupation::Waiting, now - 10, now}};
+      frame.spans = {{0, WorkerState::Waiting, now - 10, now}};
       history.add(frame);
     }
     Frame starting;
@@ -221,7 +221,7 @@ TEST(HistoryTest, TimeGoesOnUnderANewLeaderAndAfterAReload) {
     for (const double now : {0, 2, 4}) {
       Frame frame = now == 0 ? starting : frame_at(now, began);
       if (now > 0) frame.points = {{"loss", 90, now, 4}};
-      if (now > 0) frame.spans = {{0, Occupation::Computing, now - 2, now}};
+      if (now > 0) frame.spans = {{0, WorkerState::Computing, now - 2, now}};
       auto reloaded = History::from_json(through_text(history.to_json()));
       ASSERT_TRUE(reloaded);
       history.add(frame);
@@ -308,7 +308,7 @@ TEST(HistoryTest, SurvivesHostileFramesAndFiles) {
     frame.status["alerts"][0] = {{"at_seconds", any()}, {"rank", any()}, {"text", "\xc3"}};
     frame.points = {{cat("\xfe", i), UINT64_MAX, any(), any(), any()}};
     if (i > 1100) frame.points.resize(9, {"loss", random(), any(), any(), any()});
-    frame.spans = {{UINT32_MAX, Occupation::Away, 0, 1}, {1, Occupation::Away, any(), any()}};
+    frame.spans = {{UINT32_MAX, WorkerState::Away, 0, 1}, {1, WorkerState::Away, any(), any()}};
     frame.barriers = {any()};
     frame.left_out = {{1, any(), any()}};
     history.add(frame);
@@ -320,7 +320,7 @@ TEST(HistoryTest, SurvivesHostileFramesAndFiles) {
   Frame frame = frame_at(0.5);
   frame.status["reason"] = "why";
   frame.points = {{"loss", 1, 0.5, 1}};
-  frame.spans = {{0, Occupation::Computing, 0, 0.5}};
+  frame.spans = {{0, WorkerState::Computing, 0, 0.5}};
   frame.barriers = {0.5};
   frame.left_out = {{0, 0, 0.5}};
   history = {};

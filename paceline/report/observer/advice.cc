@@ -12,23 +12,24 @@ namespace {
 
 std::string_view family_of(std::string_view policy) { return policy.substr(0, policy.find(':')); }
 
-double seconds_in(const Json& worker, const char* occupation) {
-  return number(field(worker, "seconds"), occupation).value_or(0);
+double seconds_in(const Json& worker, const char* state) {
+  return number(field(worker, "seconds"), state).value_or(0);
 }
 
 // Returns null if no worker has waited much less than the others.
 const Json* straggler_of(const Json& workers) {
   const Json* found = nullptr;
-  double least = 1;
-  double most = 0;
+  double min_waiting = 1;
+  double max_waiting = 0;
   for (const Json& worker : workers) {
     const double waiting = seconds_in(worker, "waiting");
     const double all = waiting + seconds_in(worker, "computing") + seconds_in(worker, "sending");
     if (all <= 0 || field(worker, "present") == false) continue;
-    most = std::max(most, waiting / all);
-    if (waiting / all < least) std::tie(least, found) = std::pair(waiting / all, &worker);
+    max_waiting = std::max(max_waiting, waiting / all);
+    if (waiting / all < min_waiting)
+      std::tie(min_waiting, found) = std::pair(waiting / all, &worker);
   }
-  return least < most / 2 ? found : nullptr;
+  return min_waiting < max_waiting / 2 ? found : nullptr;
 }
 
 std::string advice_on_waiting(const Json& status) {
@@ -88,10 +89,10 @@ std::string how_to_send_less(const AdviceSettings& settings) {
 }
 
 std::string advice(const Json& status, const AdviceSettings& settings) {
-  constexpr double kLeastSeconds = 3;
+  constexpr double kMinSeconds = 3;
   constexpr double kBusy = 0.85;
   const Json& time = field(status, "time");
-  if (!time.is_object() || number(status, "seconds") < kLeastSeconds) return {};
+  if (!time.is_object() || number(status, "seconds") < kMinSeconds) return {};
   const auto share = [&](const char* name) { return number(time, name).value_or(0); };
   const auto part = [&](const char* name) { return cat(fixed(100 * share(name), 0), " %"); };
   if (list(status, "workers").size() == 1) {

@@ -39,11 +39,9 @@ class Lane {
 
  protected:
   virtual void forget(Time now) = 0;
-  Occupation idle() const { return is_present_ ? Occupation::Waiting : Occupation::Away; }
+  WorkerState idle() const { return is_present_ ? WorkerState::Waiting : WorkerState::Away; }
   bool is_present() const { return is_present_; }
-  void begin(Occupation occupation, Time at) {
-    timeline_.begin(worker_, occupation, to_seconds(at));
-  }
+  void begin(WorkerState state, Time at) { timeline_.begin(worker_, state, to_seconds(at)); }
   void end_step(Time at) { timeline_.end_step(worker_, to_seconds(at)); }
   void leave_out(Time from, Time now) {
     timeline_.add_left_out({worker_, to_seconds(from), to_seconds(now)});

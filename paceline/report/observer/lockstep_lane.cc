@@ -9,7 +9,7 @@
 namespace paceline::report {
 namespace {
 
-// The table in lockstep_lane_state.h gives the worker's state. Each state shows as one occupation.
+// The table in lockstep_lane_state.h gives the worker's state. Each one shows as one WorkerState.
 // Only Training has parts, because exchanges interrupt the computation:
 //
 //   exchange             the worker sends           waits                  then
@@ -141,7 +141,7 @@ class LockstepLane final : public Lane {
     exchange_.reset();
     state_ = *next;
     since_ = now;
-    begin(occupation_in(state_), now);
+    begin(worker_state_in(state_), now);
     return true;
   }
 
@@ -175,8 +175,8 @@ class LockstepLane final : public Lane {
   void guess_before_exchange(Time now) {
     if (rounds_.empty() || !core::lockstep::exchanges_gradients(rounds_.front().mode)) return;
     const Time pushed = expected_push(now);
-    if (pushed < now) begin(Occupation::Sending, pushed);
-    if (const Time late = pushed + 2 * upload_; late < now) begin(Occupation::Computing, late);
+    if (pushed < now) begin(WorkerState::Sending, pushed);
+    if (const Time late = pushed + 2 * upload_; late < now) begin(WorkerState::Computing, late);
   }
 
   void guess_exchange(Time now) {
@@ -187,17 +187,17 @@ class LockstepLane final : public Lane {
 
   // Shows the exchange from `from` to `to`. The worker computes before and after.
   void show(Time from, Time to, Time now) {
-    const auto change = [&](Occupation occupation, Time at) {
-      if (at = std::max(at, from); at < std::min(to, now)) begin(occupation, at);
+    const auto change = [&](WorkerState state, Time at) {
+      if (at = std::max(at, from); at < std::min(to, now)) begin(state, at);
     };
-    change(Occupation::Sending, from);
-    if (exchange_->arrived) change(Occupation::Waiting, *exchange_->arrived);
+    change(WorkerState::Sending, from);
+    if (exchange_->arrived) change(WorkerState::Waiting, *exchange_->arrived);
     if (exchange_->committed) {
-      change(Occupation::Sending, *exchange_->committed);
+      change(WorkerState::Sending, *exchange_->committed);
     } else if (exchange_->is_spread) {
-      change(Occupation::Sending, *exchange_->arrived + last_wait_);
+      change(WorkerState::Sending, *exchange_->arrived + last_wait_);
     }
-    if (from < to && to < now) begin(Occupation::Computing, to);
+    if (from < to && to < now) begin(WorkerState::Computing, to);
   }
 
   // The worker stands still only if its next round ends before the merged model is there. Returns
@@ -221,7 +221,7 @@ class LockstepLane final : public Lane {
       guess(now);
       earlier_waits_ += waited();
       ++earlier_exchanges_;
-      begin(Occupation::Computing, since_ = exchange_->committed.value_or(now));
+      begin(WorkerState::Computing, since_ = exchange_->committed.value_or(now));
       exchange_.reset();
     }
     if (!exchange_) exchange_ = {id, core::lockstep::merges(round->mode), now};
@@ -247,7 +247,7 @@ class LockstepLane final : public Lane {
     if (had_exchange) end_exchange(now, report);
     // A lone worker finishes its round without sending anything.
     if (std::erase_if(rounds_, is_over) > 0 && !had_exchange && !exchange_) {
-      begin(Occupation::Computing, since_ = now);
+      begin(WorkerState::Computing, since_ = now);
     }
   }
 
@@ -263,7 +263,7 @@ class LockstepLane final : public Lane {
     } else {
       split_exchange(now, took);
     }
-    begin(Occupation::Computing, since_);
+    begin(WorkerState::Computing, since_);
     exchange_.reset();
     if (pushed && *pushed > report.released) exchange_ = {{*pushed}, true, now};
     earlier_waits_ = {};
@@ -278,7 +278,7 @@ class LockstepLane final : public Lane {
     download_ = std::min(exchange_->is_spread ? sending : sending / 2, now - committed);
     upload_ = sending - download_;
     const Time arrived = std::min(exchange_->arrived.value_or(committed), committed);
-    begin(Occupation::Computing, since_);  // A guess may have begun the upload too early.
+    begin(WorkerState::Computing, since_);  // A guess may have begun the upload too early.
     show(std::max(arrived - upload_, since_), committed + download_, now);
     since_ = committed + download_;
   }

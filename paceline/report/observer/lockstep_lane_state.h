@@ -59,21 +59,21 @@ constexpr bool is_recovering(LaneState state) {
 }
 
 // Returns what the lane shows outside an exchange.
-constexpr Occupation occupation_in(LaneState state) {
+constexpr WorkerState worker_state_in(LaneState state) {
   switch (state) {
     case LaneState::Idle:
-      return Occupation::Waiting;
+      return WorkerState::Waiting;
     case LaneState::Copying:
-      return Occupation::Sending;
+      return WorkerState::Sending;
     case LaneState::InScript:
     case LaneState::Training:
-      return Occupation::Computing;
+      return WorkerState::Computing;
     case LaneState::Late:
-      return Occupation::Late;
+      return WorkerState::Late;
     case LaneState::CatchingUp:
-      return Occupation::CatchingUp;
+      return WorkerState::CatchingUp;
   }
-  return Occupation::Away;
+  return WorkerState::Away;
 }
 
 }  // namespace paceline::report

@@ -15,7 +15,7 @@
 namespace paceline::report {
 namespace {
 
-using WorkerState = core::WorkerStats::State;
+using StatsState = core::WorkerStats::State;
 
 constexpr std::size_t kMaxLatestMetrics = 100;  // kPeerJson allows 128 keys.
 constexpr std::uint64_t kMaxScriptSteps = 1ULL << 50U;
@@ -107,7 +107,7 @@ bool Observer::on_input(Time now, const core::Input& input, const core::RunStats
     WorkerWatch& worker = workers_[rank];
     worker.on_received(to_seconds(now), received->message);
     if (const auto loss = diverged_loss(received->message)) diverged_loss_ = loss;
-    if (telemetry && (worker.is_admitted() || stats.workers[rank].state != WorkerState::Out)) {
+    if (telemetry && (worker.is_admitted() || stats.workers[rank].state != StatsState::Out)) {
       take(now, rank, *telemetry);
     }
   }
@@ -191,7 +191,7 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
   const double seconds = to_seconds(now);
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     WorkerWatch& worker = workers_[rank];
-    if (worker.set_present(stats.workers[rank].state != WorkerState::Out)) {
+    if (worker.set_present(stats.workers[rank].state != StatsState::Out)) {
       forecast_.restart();
       if (!worker.is_present()) means_.remove(rank);
     }
@@ -373,7 +373,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     const WorkerWatch& watch = workers_[rank];
     const std::string& host = host_of(rank);
     WorkerWatch::Rates rates = watch.rates();
-    if (its.state == WorkerState::SitsOut) rates = {0.0, 0.0, 0.0};
+    if (its.state == StatsState::SitsOut) rates = {0.0, 0.0, 0.0};
     const auto steps = rate_of(stats, rates.steps, real(its.steps));
     const auto busy = rate_of(stats, rates.busy, to_seconds(its.busy));
     const auto trained = rate_of(stats, rates.positions, real(its.applied.samples));
@@ -388,7 +388,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     worker["present"] = watch.is_present();
     worker["share"] = units > 0 ? Json(real(its.share) / units) : Json();
     worker["limit"] = its.limit > 0 ? Json(its.limit) : Json();
-    worker["sits_out"] = its.state == WorkerState::SitsOut;
+    worker["sits_out"] = its.state == StatsState::SitsOut;
     worker["steps"] = its.steps;
     worker["pushed_bytes"] = its.pushed_bytes;
     worker["steps_per_second"] = or_null(steps);
@@ -400,7 +400,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     // Telemetry comes only once a second, and the end of a run does not wait for it.
     if (real(its.pushed_bytes) > number(worker, "sent_bytes").value_or(0))
       worker["sent_bytes"] = its.pushed_bytes;
-    worker["seconds"] = occupations_json(totals_of(rank));
+    worker["seconds"] = worker_states_json(totals_of(rank));
     all.push_back(std::move(worker));
   }
   return all;
@@ -437,7 +437,7 @@ Json Observer::time_json(const core::RunStats& stats) const {
   Timeline::Totals all{};
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     Timeline::Totals totals = totals_of(rank);
-    double& away = totals[static_cast<std::size_t>(Occupation::Away)];
+    double& away = totals[static_cast<std::size_t>(WorkerState::Away)];
     const std::string& machine = stats.workers[rank].machine;
     const bool has_left = !workers_[rank].is_present() && !machine.empty();
     for (std::uint32_t later = rank + 1; has_left && later < stats.workers.size(); ++later) {
@@ -449,7 +449,7 @@ Json Observer::time_json(const core::RunStats& stats) const {
     }
     std::ranges::transform(all, totals, all.begin(), std::plus());
   }
-  return sum_of(all) > 0 ? occupations_json(all, 1 / sum_of(all)) : Json();
+  return sum_of(all) > 0 ? worker_states_json(all, 1 / sum_of(all)) : Json();
 }
 
 AdviceSettings Observer::settings_of(const core::RunStats& stats) const {
@@ -466,9 +466,9 @@ void Observer::watch_silence(Time now, double seconds, const core::RunStats& sta
   const double model_bytes = sizeof(float) * real(stats.model.parameter_count);
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     WorkerWatch& worker = workers_[rank];
-    const WorkerState state = stats.workers[rank].state;
-    const bool is_awaited = stats.phase == core::Phase::Training && state != WorkerState::Late &&
-                            state != WorkerState::CatchingUp;
+    const StatsState state = stats.workers[rank].state;
+    const bool is_awaited = stats.phase == core::Phase::Training && state != StatsState::Late &&
+                            state != StatsState::CatchingUp;
     if (was_frozen || !is_awaited) worker.forgive_silence(to_seconds(now));
     if (!worker.is_silent(to_seconds(now), model_bytes)) {
       alerts_.clear("silent", rank);
@@ -540,7 +540,7 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   for (std::size_t period = 1; period < spent_.size(); ++period) {
     Timeline::Totals added{};
     for (std::size_t w = 0; w < spent_[period - 1].workers.size(); ++w) {
-      for (std::size_t i = 0; i < kOccupations; ++i) {
+      for (std::size_t i = 0; i < kWorkerStates; ++i) {
         added[i] += spent_[period].workers[w][i] - spent_[period - 1].workers[w][i];
       }
     }

@@ -357,23 +357,23 @@ TEST_F(ObserverTest, TheNextCoordinatorGoesOn) {
 }
 
 TEST_F(ObserverTest, NoTelemetryReachesTheRoleOrDamagesAFrame) {
-  constexpr auto kMost = std::numeric_limits<std::uint64_t>::max();
+  constexpr auto kMax = std::numeric_limits<std::uint64_t>::max();
   stats_.workers[1].state = State::Out;  // The run has not admitted it.
   begin_training();
   const protocol::Telemetry stranger{.metrics = {{"loss", 1, HUGE_VAL, 1}}, .device = "GPU"};
   EXPECT_FALSE(hear(1, stranger));
   EXPECT_FALSE(hear(4'000'000'000, stranger));
   EXPECT_TRUE(hear(0, protocol::Ping{}));
-  protocol::Telemetry hostile{{{"loss", 1, 1, 0}, {"a", 1, 1, HUGE_VAL}, {"\xff", kMost, 1, 1}},
+  protocol::Telemetry hostile{{{"loss", 1, 1, 0}, {"a", 1, 1, HUGE_VAL}, {"\xff", kMax, 1, 1}},
                               "\x1b[2J\xff",
-                              kMost,
-                              kMost,
-                              kMost,
-                              kMost,
-                              kMost,
-                              kMost,
-                              kMost,
-                              kMost};
+                              kMax,
+                              kMax,
+                              kMax,
+                              kMax,
+                              kMax,
+                              kMax,
+                              kMax,
+                              kMax};
   for (int i = 0; i < 1000; ++i) hostile.metrics.push_back({std::to_string(i), 1, 1, 1});
   EXPECT_FALSE(hear(0, hostile));
   for (int i = 0; i < 10; ++i) {

@@ -16,7 +16,7 @@ class PolicyLane final : public Lane {
   void on_release(Time now, Step step) override {
     if (changes_.size() >= kMaxChanges) guess(now);  // Progress reports get lost.
     if (changes_.size() >= kMaxChanges) changes_.clear();
-    changes_.push_back({Occupation::Sending, now});
+    changes_.push_back({WorkerState::Sending, now});
     released_ = {step, now};
     holders_ = 0;
   }
@@ -43,7 +43,7 @@ class PolicyLane final : public Lane {
       if (++holders_ < servers) return;
       holders_ = 0;
       held_ = {step, now};
-      if (changes_.size() <= kMaxChanges) changes_.push_back({Occupation::Waiting, now});
+      if (changes_.size() <= kMaxChanges) changes_.push_back({WorkerState::Waiting, now});
     }
   }
 
@@ -58,7 +58,7 @@ class PolicyLane final : public Lane {
  private:
   static constexpr std::size_t kMaxChanges = 8;
   struct Change {
-    Occupation occupation;
+    WorkerState state;
     Time at;
   };
   struct Event {
@@ -68,15 +68,15 @@ class PolicyLane final : public Lane {
 
   // Shows the changes up to `now`, except that the worker computes from `from` to `to`.
   void show(Time from, Time to, Time now) {
-    Occupation after = idle();
+    WorkerState after = idle();
     for (const Change& change : changes_) {
-      if (change.at <= from) begin(change.occupation, change.at);
-      if (change.at <= to) after = change.occupation;
+      if (change.at <= from) begin(change.state, change.at);
+      if (change.at <= to) after = change.state;
     }
-    if (from < to) begin(Occupation::Computing, from);
+    if (from < to) begin(WorkerState::Computing, from);
     if (from < to && to < now) begin(after, to);
     for (const Change& change : changes_) {
-      if (change.at > to) begin(change.occupation, change.at);
+      if (change.at > to) begin(change.state, change.at);
     }
   }
 
@@ -91,16 +91,16 @@ class PolicyLane final : public Lane {
       from = std::max(from, released_->at);
       if (!stepped_ || stepped_->at <= released_->at) pull_ = from - released_->at;
     }
-    Occupation after = Occupation::Sending;
+    WorkerState after = WorkerState::Sending;
     for (const Change& change : changes_) {
-      if (change.at <= from) begin(change.occupation, change.at);
-      if (change.at <= end) after = change.occupation;
+      if (change.at <= from) begin(change.state, change.at);
+      if (change.at <= end) after = change.state;
     }
-    begin(Occupation::Computing, std::max(from, changes_.empty() ? from : changes_.front().at));
+    begin(WorkerState::Computing, std::max(from, changes_.empty() ? from : changes_.front().at));
     end_step(end);
     std::erase_if(changes_, [&](const Change& change) { return change.at <= end; });
     if (!released_ && end == now)
-      after = Occupation::Sending;  // It began under another coordinator.
+      after = WorkerState::Sending;  // It began under another coordinator.
     changes_.insert(changes_.begin(), {after, end});
     stepped_ = {progress.step, end};
   }

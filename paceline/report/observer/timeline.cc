@@ -2,16 +2,16 @@
 
 namespace paceline::report {
 
-void Timeline::begin(std::uint32_t worker, Occupation occupation, double at) {
+void Timeline::begin(std::uint32_t worker, WorkerState state, double at) {
   if (worker >= lanes_.size()) lanes_.resize(std::size_t{worker} + 1);
   Lane& lane = lanes_[worker];
-  if (!lane.open) lane.open = Span{worker, occupation, at, at};
+  if (!lane.open) lane.open = Span{worker, state, at, at};
   advance(lane, at);
-  lane.next = occupation;
+  lane.next = state;
 }
 
 void Timeline::end_step(std::uint32_t worker, double at) {
-  begin(worker, Occupation::Computing, at);
+  begin(worker, WorkerState::Computing, at);
   lanes_[worker].ends_step = lanes_[worker].open->end == at;
 }
 
@@ -19,15 +19,15 @@ void Timeline::end_step(std::uint32_t worker, double at) {
 void Timeline::advance(Lane& lane, double to) {
   Span& span = *lane.open;
   if (!(to > span.end)) return;
-  if (span.occupation != lane.next) {
+  if (span.state != lane.next) {
     close(lane);
-  } else if (lane.ends_step && lane.next == Occupation::Computing) {
+  } else if (lane.ends_step && lane.next == WorkerState::Computing) {
     close(lane);
-    spans_.push_back({span.worker, Occupation::Sending, span.end, span.end});
+    spans_.push_back({span.worker, WorkerState::Sending, span.end, span.end});
   }
   lane.ends_step = false;
   lane.counted[static_cast<std::size_t>(lane.next)] += to - span.end;
-  span.occupation = lane.next;
+  span.state = lane.next;
   span.end = to;
 }
 

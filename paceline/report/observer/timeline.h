@@ -10,15 +10,15 @@
 
 namespace paceline::report {
 
-// A Timeline turns changes of the workers' occupations into spans and totals. A live run and the
+// A Timeline turns changes of the workers' states into spans and totals. A live run and the
 // simulator both feed it. A worker's spans never overlap, and leave no gap after its first one.
 class Timeline {
  public:
-  using Totals = std::array<double, kOccupations>;  // seconds
+  using Totals = std::array<double, kWorkerStates>;  // seconds
 
   // The worker does this from `at` on. A time before its last change, or before the last
   // drain_into(), counts as that time. The first change of a worker may have any time.
-  void begin(std::uint32_t worker, Occupation occupation, double at);
+  void begin(std::uint32_t worker, WorkerState state, double at);
   // If the worker's next step follows without a pause, an empty span separates the two steps.
   void end_step(std::uint32_t worker, double at);
   void add_barrier(double at);
@@ -32,9 +32,9 @@ class Timeline {
 
  private:
   struct Lane {
-    std::optional<Span> open;            // Ends at the last change.
-    Occupation next = Occupation::Away;  // Occupation since the last change.
-    bool ends_step = false;              // Whether a step ends where `open` ends.
+    std::optional<Span> open;              // Ends at the last change.
+    WorkerState next = WorkerState::Away;  // State since the last change.
+    bool ends_step = false;                // Whether a step ends where `open` ends.
     Totals counted = {};
     Totals drained = {};
   };

@@ -21,11 +21,11 @@ TEST(TimelineTest, AgreesWithPaintingEachSecond) {
     std::array<std::size_t, kWorkers> fixed{};  // Nothing can change the seconds before.
     for (std::size_t now = 5; now <= kEnd; ++now) {
       const auto w = static_cast<std::uint32_t>(rng.next() % kWorkers);
-      const auto occupation = static_cast<int>(rng.next() % kOccupations);
+      const auto state = static_cast<int>(rng.next() % kWorkerStates);
       const std::size_t at = now - rng.next() % 5;
-      timeline.begin(w, static_cast<Occupation>(occupation), static_cast<double>(at));
+      timeline.begin(w, static_cast<WorkerState>(state), static_cast<double>(at));
       fixed[w] = painted[w].back() < 0 ? at : std::max(fixed[w], at);
-      for (std::size_t s = fixed[w]; s < kEnd; ++s) painted[w][s] = occupation;
+      for (std::size_t s = fixed[w]; s < kEnd; ++s) painted[w][s] = state;
       if (now < kEnd && rng.next() % 10 > 0) continue;
       Frame frame{.seconds = static_cast<double>(now)};
       timeline.drain_into(frame);
@@ -34,13 +34,13 @@ TEST(TimelineTest, AgreesWithPaintingEachSecond) {
         ASSERT_LT(span.begin, span.end);
         for (double s = span.begin; s < span.end; ++s) {
           int& second = drawn[span.worker].at(static_cast<std::size_t>(s));
-          ASSERT_EQ(std::exchange(second, static_cast<int>(span.occupation)), -1);
+          ASSERT_EQ(std::exchange(second, static_cast<int>(span.state)), -1);
         }
       }
     }
     EXPECT_EQ(drawn, painted) << seed;
     for (std::uint32_t w = 0; w < kWorkers; ++w) {
-      for (std::size_t o = 0; o < kOccupations; ++o) {
+      for (std::size_t o = 0; o < kWorkerStates; ++o) {
         EXPECT_EQ(timeline.totals(w)[o], std::ranges::count(painted[w], static_cast<int>(o)));
       }
     }
@@ -51,7 +51,7 @@ TEST(TimelineTest, KeepsTheNewestSpansAndCountsAll) {
   constexpr std::size_t kChanges = kMaxFrameSpans + 10;
   Timeline timeline;
   for (std::size_t i = 0; i < kChanges; ++i) {
-    timeline.begin(0, static_cast<Occupation>(i % 2), static_cast<double>(i));
+    timeline.begin(0, static_cast<WorkerState>(i % 2), static_cast<double>(i));
   }
   Frame frame{.seconds = kChanges};
   timeline.drain_into(frame);

@@ -14,9 +14,9 @@ Json null_if_zero(std::uint64_t count) { return count > 0 ? Json(count) : Json()
 
 }  // namespace
 
-Json occupations_json(const Timeline::Totals& totals, double factor) {
+Json worker_states_json(const Timeline::Totals& totals, double factor) {
   Json json;
-  for (std::size_t i = 0; i < kOccupations; ++i) json[kOccupationNames[i]] = factor * totals[i];
+  for (std::size_t i = 0; i < kWorkerStates; ++i) json[kWorkerStateNames[i]] = factor * totals[i];
   return json;
 }
 
@@ -28,8 +28,8 @@ WorkerWatch::WorkerWatch(double seconds, const Json& before)
       memory_total_bytes_(whole_number(before, "memory_total_bytes")),
       sent_{whole_number(before, "sent_bytes"), {}},
       received_{whole_number(before, "received_bytes"), {}} {
-  for (std::size_t i = 0; i < kOccupations; ++i) {
-    earlier_[i] = number(field(before, "seconds"), kOccupationNames[i]).value_or(0);
+  for (std::size_t i = 0; i < kWorkerStates; ++i) {
+    earlier_[i] = number(field(before, "seconds"), kWorkerStateNames[i]).value_or(0);
   }
 }
 
@@ -99,7 +99,7 @@ bool WorkerWatch::is_silent(double seconds, double model_bytes) const {
 }
 
 Timeline::Totals WorkerWatch::with_earlier(Timeline::Totals totals) const {
-  for (std::size_t i = 0; i < kOccupations; ++i) totals[i] += earlier_[i];
+  for (std::size_t i = 0; i < kWorkerStates; ++i) totals[i] += earlier_[i];
   return totals;
 }
 

@@ -12,8 +12,8 @@
 
 namespace paceline::report {
 
-// Returns the totals by the names of the occupations, each times `factor`.
-Json occupations_json(const Timeline::Totals& totals, double factor = 1);
+// Returns the totals by the names of the worker states, each times `factor`.
+Json worker_states_json(const Timeline::Totals& totals, double factor = 1);
 
 // A WorkerWatch holds what the observer knows of one worker beyond the coordinator's statistics.
 // All times are seconds of the run's clock.

@@ -9,7 +9,7 @@
 
 namespace paceline::sim::lockstep::modes_test {
 
-using core::lockstep::Situation;
+using core::lockstep::PlannerInput;
 using protocol::Mode;
 using std::chrono::milliseconds;
 using ::testing::ElementsAre;
@@ -66,12 +66,12 @@ constexpr Setting kSettings[] = {{Mode::Alone, Compression::Float32},
                                  {Mode::Local, Compression::Float32},
                                  kSparse};
 
-Situation forcing(Setting setting, Situation situation) {
+PlannerInput forcing(Setting setting, PlannerInput planner_input) {
   const auto [mode, compression] = setting;
-  situation.user.compression = compression;
-  situation.user.merges = core::lockstep::merges(mode);
-  situation.user.forces_sharing = mode == Mode::Exact;
-  return situation;
+  planner_input.user.compression = compression;
+  planner_input.user.merges = core::lockstep::merges(mode);
+  planner_input.user.forces_sharing = mode == Mode::Exact;
+  return planner_input;
 }
 
 // With two hosts the coordinator averages, and with three the aggregators do.
@@ -90,10 +90,10 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
     setup.run.merges = first.first == Mode::Local || second.first == Mode::Local;
     setup.run.merge_steps = 2;
     std::uint64_t step = 0;
-    setup.run.choose = [&](const Situation& situation, auto workers, const auto&) {
+    setup.run.choose = [&](const PlannerInput& planner_input, auto workers, const auto&) {
       const Setting setting = step / kStepsPerSetting == 1 ? second : first;
       if (setting.first == Mode::Alone && !workers.empty()) workers = workers.first(1);
-      auto plan = core::lockstep::choose(forcing(setting, situation), workers, {});
+      auto plan = core::lockstep::choose(forcing(setting, planner_input), workers, {});
       if (plan && setting.second == Compression::Sparse) plan->encoding.bits = bits;
       // A merge weights the unsent changes of earlier steps by the present shares.
       if (plan && plan->mode == Mode::Local) {

@@ -27,11 +27,11 @@ lockstep::Setup with_slowdowns(const std::vector<double>& slowdowns) {
 }
 
 // Expects that the run keeps its promises, and reports about its true speed-up.
-Outcome run_well(const lockstep::Setup& setup, double least_speedup) {
+Outcome run_well(const lockstep::Setup& setup, double min_speedup) {
   Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
   const double speedup = static_cast<double>(setup.program.steps) * kBatch / outcome.seconds;
-  EXPECT_GE(speedup, least_speedup) << outcome.stats.lockstep->reason;
+  EXPECT_GE(speedup, min_speedup) << outcome.stats.lockstep->reason;
   const double claimed = outcome.stats.lockstep->times.alone / outcome.seconds;
   EXPECT_LT(claimed, 1.05 * speedup);
   EXPECT_GT(claimed, (0.95 - setup.cluster.speeds[0].jitter / 2) * speedup);
@@ -185,11 +185,11 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
 
 // A very slow first worker trains the two steps of the first audit, because nothing is known yet.
 TEST(Lockstep, AnAuditWaitsForNoVerySlowWorker) {
-  for (const auto& [slowdowns, most] :
+  for (const auto& [slowdowns, max_ratio] :
        {std::pair(std::vector<double>{1, 50}, 1.02), {{50, 1}, 1.4}}) {
     lockstep::Setup setup = with_slowdowns(slowdowns);
     setup.program.multiple = 1;
-    EXPECT_LT(run(setup).seconds, most * 300 * kBatch);
+    EXPECT_LT(run(setup).seconds, max_ratio * 300 * kBatch);
   }
 }
 
@@ -224,15 +224,15 @@ TEST(Lockstep, ASlowFirstMachineCostsAFastOneLittleWhomeverItTrusts) {
 }
 
 TEST(Lockstep, AFirstMachineWithoutWorkersAwaitsAnotherUntilItsDeadline) {
-  for (const int patience : {30, 10}) {
+  for (const int timeout : {30, 10}) {
     lockstep::Setup setup = with_slowdowns({1, 1});
     setup.run.workers = 0;
     setup.run.timeouts.start = seconds(5);
-    setup.run.quorum.timeout = seconds(patience);
+    setup.run.quorum.timeout = seconds(timeout);
     setup.cluster.hosts = {{.workers = 0}, {.joins = seconds(20)}, {.joins = seconds(20)}};
     setup.cluster.agent.trusts_all = false;
     const Outcome outcome = run(setup);
-    EXPECT_EQ(outcome.saved && outcome.saved->step == 300, patience > 20) << outcome.failure;
+    EXPECT_EQ(outcome.saved && outcome.saved->step == 300, timeout > 20) << outcome.failure;
   }
 }
 

@@ -174,7 +174,8 @@ void Script::reset_step() {
 }
 
 std::uint64_t Script::size_of_pass() const {
-  return worker_.script().assignment.is_replay ? options_.enroll.least : count_of(parts_of_pass());
+  return worker_.script().assignment.is_replay ? options_.enroll.min_part
+                                               : count_of(parts_of_pass());
 }
 
 bool Script::begin_pass() {

@@ -282,12 +282,12 @@ tl::unexpected<Error> unreadable(const std::string& path) {
 }
 
 Status check_file(const DataSource& source, const Found& found, const DataFile& file) {
-  constexpr std::uint64_t kLeastGzip = 18;
+  constexpr std::uint64_t kMinGzip = 18;
   if (!found.packed) {
     if (found.bytes == file.bytes) return {};
     return damaged(source, found.path, cat("is ", found.bytes, " bytes instead of ", file.bytes));
   }
-  if (found.bytes < kLeastGzip) return damaged(source, found.path, "is too short for a gzip file");
+  if (found.bytes < kMinGzip) return damaged(source, found.path, "is too short for a gzip file");
   // A gzip file ends with the size of its content, modulo 2^32.
   std::array<char, 4> tail{};
   std::ifstream in(found.path, std::ios::binary);

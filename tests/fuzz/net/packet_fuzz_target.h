@@ -10,15 +10,15 @@
 
 namespace paceline::net::fuzzing {
 
-// Returns the stream's packets, encoded again. The reader gets at most `most` bytes at a time.
-inline std::string read_packets(std::string_view stream, std::size_t most) {
+// Returns the stream's packets, encoded again. The reader gets at most `max_bytes` bytes at a time.
+inline std::string read_packets(std::string_view stream, std::size_t max_bytes) {
   PacketReader reader(PacketKind::Request, PacketKind::Answer, PacketKind::Refusal,
                       PacketKind::Alive, PacketKind::Message, PacketKind::Link);
   std::string all;
   while (!stream.empty()) {
     const std::span<char> space = reader.space();
     PACELINE_CHECK(!space.empty() && space.size() <= PacketReader::kStepBytes, "space is bounded");
-    const std::size_t n = stream.copy(space.data(), std::min(space.size(), most));
+    const std::size_t n = stream.copy(space.data(), std::min(space.size(), max_bytes));
     stream.remove_prefix(n);
     const auto packet = reader.commit(n);
     if (!packet) break;

@@ -17,7 +17,7 @@ struct ReadStream {
   bool operator==(const ReadStream&) const = default;
 };
 
-inline ReadStream read_stream(std::span<const std::byte> stream, std::size_t most,
+inline ReadStream read_stream(std::span<const std::byte> stream, std::size_t max_bytes,
                               const Limits& limits) {
   HeapPool pool;
   FrameReader reader(limits, pool);
@@ -28,7 +28,7 @@ inline ReadStream read_stream(std::span<const std::byte> stream, std::size_t mos
   while (!stream.empty()) {
     const auto space = reader.space();
     PACELINE_CHECK(!space.empty(), "there is always space for more");
-    const std::size_t n = std::min({space.size(), stream.size(), most});
+    const std::size_t n = std::min({space.size(), stream.size(), max_bytes});
     std::memcpy(space.data(), stream.data(), n);
     reader.commit(n);
     stream = stream.subspan(n);
@@ -60,8 +60,8 @@ inline void fuzz_frame(std::string_view text) {
   const Limits limits{.head_bytes = 5000, .payload_bytes = 200'000};
   const auto stream = input.subspan(1);
   const ReadStream whole = read_stream(stream, stream.size(), limits);
-  const std::size_t most = 1 + std::to_integer<std::size_t>(input[0]);
-  PACELINE_CHECK(read_stream(stream, most, limits) == whole, "pieces do not matter");
+  const std::size_t max_bytes = 1 + std::to_integer<std::size_t>(input[0]);
+  PACELINE_CHECK(read_stream(stream, max_bytes, limits) == whole, "pieces do not matter");
   PACELINE_CHECK(whole.frames.size() <= stream.size() &&
                      std::memcmp(whole.frames.data(), stream.data(), whole.frames.size()) == 0,
                  "frames are what was sent");

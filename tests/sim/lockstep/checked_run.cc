@@ -133,8 +133,9 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
       if (!each.script) continue;
       has_main_ended |= each.is_main && each.script->has_ended();
       if (each.is_told_to_leave && !each.is_killed) continue;  // The run cannot keep it.
-      std::uint64_t& most = each.is_killed ? killed : spared;
-      most = std::max(most, count_of(each.script->worker().script().position.trained));
+      std::uint64_t& max_trained = each.is_killed ? killed : spared;
+      max_trained =
+          std::max(max_trained, count_of(each.script->worker().script().position.trained));
     }
     return has_main_ended && killed > spared ? killed : 0;
   }
@@ -225,7 +226,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
       const auto* expelled = std::get_if<protocol::Expelled>(&received->message);
       if (checker_ && expelled != nullptr && expelled->incarnation > 0) {
         process.has_thrown |= count_of(process.script->worker().script().position.trained) <
-                              std::max<std::uint64_t>(checker_->most_trained(), 1);
+                              std::max<std::uint64_t>(checker_->max_trained(), 1);
       }
     }
   }

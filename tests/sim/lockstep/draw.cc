@@ -94,14 +94,14 @@ class SetupDrawer {
 
  private:
   bool one_in(std::uint64_t n) { return rng_.chance(1, n); }
-  Duration up_to(Duration most) { return Duration{rng_.between(0, most.count())}; }
+  Duration up_to(Duration max_duration) { return Duration{rng_.between(0, max_duration.count())}; }
   // Each order of magnitude between the two is as likely.
   double scale(double low, double high) { return low * std::pow(high / low, rng_.unit()); }
 
   void draw_program() {
     Program& program = setup_.program;
     program.units = one_in(8) ? 1 : 2 + rng_.below(15);
-    if (one_in(3)) program.least = 1 + rng_.below(std::min<std::uint64_t>(program.units, 4));
+    if (one_in(3)) program.min_part = 1 + rng_.below(std::min<std::uint64_t>(program.units, 4));
     if (one_in(4)) program.grain = 1 + rng_.below(4);
     program.steps = 1 + rng_.below(one_in(4) ? 80 : 30);
     program.names_last_step = one_in(2);
@@ -162,7 +162,7 @@ class SetupDrawer {
       const Program& program = setup_.program;
       const bool is_small = w > 0 && one_in(2);
       if (has_capacities) {
-        setup_.capacities.push_back(is_small ? program.least + rng_.below(program.units)
+        setup_.capacities.push_back(is_small ? program.min_part + rng_.below(program.units)
                                              : program.units * (1 + rng_.below(2)));
       }
     }
@@ -267,10 +267,10 @@ class SetupDrawer {
   // Healthy pauses reach nearly the limits of core::HangDetector.
   void draw_pauses() {
     Program& program = setup_.program;
-    const Duration patience = setup_.run.timeouts.hang = seconds(3);
+    const Duration timeout = setup_.run.timeouts.hang = seconds(3);
     if (one_in(8)) {
       program.is_slow_load_busy = one_in(2);
-      program.slow_load = up_to(program.is_slow_load_busy ? 9 * patience : 9 * patience / 10);
+      program.slow_load = up_to(program.is_slow_load_busy ? 9 * timeout : 9 * timeout / 10);
     }
     if (!one_in(6) || program.garbage) return;
     const auto worker = static_cast<std::uint32_t>(rng_.below(setup_.cluster.speeds.size()));
@@ -342,8 +342,8 @@ Setup draw_rough(std::uint64_t seed) {
 std::string describe(const Setup& setup) {
   const Program& program = setup.program;
   return cat(setup.cluster.speeds.size(), " workers (", setup.run.workers, " local), ",
-             program.steps, " steps of ", program.units, ", least ", program.least, ", epochs of ",
-             program.epoch_steps, program.names_last_step ? ", a last step" : "",
+             program.steps, " steps of ", program.units, ", least ", program.min_part,
+             ", epochs of ", program.epoch_steps, program.names_last_step ? ", a last step" : "",
              program.breaks_after > 0 ? cat(", breaks after ", program.breaks_after) : "",
              program.skips_every == 0 ? ""
              : program.skips_alone    ? ", one skips"

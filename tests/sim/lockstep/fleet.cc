@@ -12,8 +12,8 @@ namespace paceline::sim::lockstep {
 namespace {
 
 // The model is small, and the links are scaled to it. But they must still carry the heartbeats.
-constexpr double kLeastModelBytes = 16'000;
-constexpr double kLeastBytesPerSecond = 50'000;
+constexpr double kMinModelBytes = 16'000;
+constexpr double kMinBytesPerSecond = 50'000;
 constexpr std::uint64_t kLongRun = 1000;  // steps
 constexpr double kLongestPass = 90;       // Seconds. Two of them must not count as a hang.
 
@@ -166,7 +166,7 @@ Setup draw_fleet(std::uint64_t seed) {
   rng.next();  // Without this draw, each known seed would give another fleet.
   const double step = log_uniform(rng, 0.05, 2);
   const double transfer = step * log_uniform(rng, 0.002, rng.chance(1, 4) ? 2 : 0.1);
-  const double bytes = std::max(kLeastModelBytes, kLeastBytesPerSecond * transfer);
+  const double bytes = std::max(kMinModelBytes, kMinBytesPerSecond * transfer);
   fleet.program.padding = static_cast<std::uint64_t>(bytes / 4);
   const LinkOptions link{from_seconds(log_uniform(rng, 5e-5, 1e-3)),
                          static_cast<std::uint64_t>(bytes / transfer)};

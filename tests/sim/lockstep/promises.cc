@@ -58,7 +58,7 @@ bool Promises::must_be_exact() const {
 }
 
 std::string Promises::see_step(const protocol::Position& position) {
-  most_trained_ = std::max(most_trained_, core::lockstep::count_of(position.trained));
+  max_trained_ = std::max(max_trained_, core::lockstep::count_of(position.trained));
   if (position.is_exact || !must_be_exact()) return {};
   return cat("promise 14: a replica is not exact at step ", position.step);
 }
@@ -96,8 +96,8 @@ std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) c
     return "promise 14: the run does not call itself exact";
   const std::uint64_t trained =
       outcome.saved ? core::lockstep::count_of(outcome.saved->trained) : 0;
-  if (trained < most_trained_ && !excuses_lost_training(outcome))
-    return cat("promise 10: the run saves ", trained, " of ", most_trained_, " trained positions");
+  if (trained < max_trained_ && !excuses_lost_training(outcome))
+    return cat("promise 10: the run saves ", trained, " of ", max_trained_, " trained positions");
   const auto exit_code = static_cast<ExitCode>(outcome.exit_code);
   if (exit_code == ExitCode::Ok) return check_complete(outcome);
   if (exit_code == ExitCode::Interrupted) return {};  // Ctrl+C is no failure.
@@ -171,7 +171,7 @@ bool Promises::excuses_failure(core::StopCause cause, std::uint64_t saved_positi
       // Faults have taken all copies of the last model. To train those steps again, the run would
       // have to repeat a main script that is over.
       return saved_positions < killed_result_ ||
-             (!setup_.cluster.host_faults.empty() && saved_positions < most_trained_);
+             (!setup_.cluster.host_faults.empty() && saved_positions < max_trained_);
     case core::StopCause::Other:
       break;
   }

@@ -32,7 +32,7 @@ class Promises {
   void allow_failure() { may_fail_ = true; }
   // The main script has ended, and faults have killed all scripts that had the last model.
   void see_result_killed(std::uint64_t trained) { killed_result_ = trained; }
-  std::uint64_t most_trained() const { return most_trained_; }
+  std::uint64_t max_trained() const { return max_trained_; }
   void see_exception() { has_failed_ = true; }
   std::string check_end(const Outcome& outcome, core::StopCause cause) const;
   bool has_faults() const;
@@ -53,7 +53,7 @@ class Promises {
 
   const Setup& setup_;
   Judge judge_;
-  std::uint64_t most_trained_ = 0;
+  std::uint64_t max_trained_ = 0;
   std::map<std::uint64_t, std::vector<float>> returns_;  // By epoch.
   bool is_lossy_ = false;
   bool has_hung_ = false;

@@ -43,7 +43,7 @@ struct Effort {
 // All workers run this script.
 struct Program {
   std::uint64_t units = 32;  // As in protocol::Enroll, like the next two fields.
-  std::uint64_t least = 1;
+  std::uint64_t min_part = 1;
   std::uint64_t grain = 1;
   std::uint64_t steps = 100;      // The script's steps, unless it leaves its epochs early.
   std::uint64_t epoch_steps = 0;  // With 0 the script has no loader.

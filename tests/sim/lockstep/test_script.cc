@@ -26,7 +26,7 @@ protocol::Enroll enroll_of(const Setup& setup, WorkerId id, std::uint64_t proces
   return {.process_id = process_id,
           .tensors = learner.tensors(),
           .units = program.units,
-          .least = program.least,
+          .min_part = program.min_part,
           .grain = program.grain,
           .capacity = capacity_of(setup, id),
           .epoch_steps = program.epoch_steps,
@@ -269,7 +269,7 @@ bool TestScript::take_assignment() {
     parts += cat(" ", part.begin, "+", part.count);
     if (program_.multiple > 0 && part.count % program_.multiple != 0)
       check(cat("promise 6: the script forbids a part of ", part.count, " positions"));
-    if (part.count >= program_.least) continue;
+    if (part.count >= program_.min_part) continue;
     check(cat("promise 6: a part has only ", part.count, " positions"));
   }
   listener_.note(cat(assignment.is_replay ? "replays " : "",

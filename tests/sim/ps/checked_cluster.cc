@@ -285,13 +285,11 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (!script_blocks(pid)) return unblock(pid);
     TestProcess& process = processes_[pid];
     process.is_blocked = true;
-    if (!test_.script->patience || process.script->has_ended()) return;
-    world_.plan(world_.now() + *test_.script->patience,
-                [this, pid, serial = process.thread.serial] {
-                  const TestProcess& later = processes_[pid];
-                  if (later.is_alive && later.is_blocked && later.thread.serial == serial)
-                    unblock(pid);
-                });
+    if (!test_.script->timeout || process.script->has_ended()) return;
+    world_.plan(world_.now() + *test_.script->timeout, [this, pid, serial = process.thread.serial] {
+      const TestProcess& later = processes_[pid];
+      if (later.is_alive && later.is_blocked && later.thread.serial == serial) unblock(pid);
+    });
   }
 
   void unblock(Pid pid) {

@@ -155,9 +155,9 @@ class Drawer {
     if (rng.chance(2, 3)) return;
     for (std::uint64_t n = rng.below(4); n > 0; --n) {
       const auto server = static_cast<std::uint32_t>(rng.below(scenario_.run.servers));
-      const Duration most = rng.chance(1, 2) ? seconds(3) : seconds(40);
+      const Duration max_duration = rng.chance(1, 2) ? seconds(3) : seconds(40);
       scenario_.faults.push_back(
-          {.node = server_node(server), .at = Duration{rng.between(0, most.count())}});
+          {.node = server_node(server), .at = Duration{rng.between(0, max_duration.count())}});
     }
   }
 
@@ -165,10 +165,10 @@ class Drawer {
     Rng rng = Rng(seed_).stream("takeovers");
     if (rng.chance(2, 3)) return;
     for (std::uint64_t n = 1 + rng.below(3); n > 0; --n) {
-      const Duration most = rng.chance(1, 2) ? seconds(3) : seconds(40);
+      const Duration max_duration = rng.chance(1, 2) ? seconds(3) : seconds(40);
       scenario_.faults.push_back(
           {.node = kCoordinator,
-           .at = Duration{rng.between(0, most.count())},
+           .at = Duration{rng.between(0, max_duration.count())},
            .restart_after = Duration{rng.between(0, Duration(seconds(3)).count())}});
     }
   }
@@ -214,7 +214,7 @@ class Drawer {
   void draw_cuts() {
     for (std::uint64_t n = 1 + rng_.below(4); n > 0; --n) {
       Cut cut{.both_ways = one_in(2), .begin = between(seconds(0), seconds(40))};
-      Duration most = seconds(40);
+      Duration max_duration = seconds(40);
       switch (rng_.below(3)) {
         case 0:
           cut.from = worker_node(a_worker());
@@ -227,10 +227,10 @@ class Drawer {
         default:
           cut.from = a_server();
           cut.to = kCoordinator;
-          most = seconds(10);
+          max_duration = seconds(10);
       }
       if (one_in(2)) std::swap(cut.from, cut.to);
-      cut.end = cut.begin + between(milliseconds(1), most);
+      cut.end = cut.begin + between(milliseconds(1), max_duration);
       scenario_.cuts.push_back(cut);
     }
   }

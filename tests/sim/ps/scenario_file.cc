@@ -33,8 +33,8 @@ Status known(const Json& object, std::initializer_list<std::string_view> keys) {
   return {};
 }
 
-Duration drawn(Rng& rng, double most) {
-  return Duration{rng.between(0, from_seconds(most).count())};
+Duration drawn(Rng& rng, double max_seconds) {
+  return Duration{rng.between(0, from_seconds(max_seconds).count())};
 }
 
 // Picks a random node of the given role, such as any worker for "worker".
@@ -52,8 +52,8 @@ NodeId node_of(std::string_view role, const TestScenario& scenario, Rng& rng) {
 std::vector<Fault> draw_faults(const Json& of, Rng& rng, const TestScenario& scenario) {
   std::vector<Fault> faults;
   const std::vector<std::string> roles = of.at("roles");
-  const std::uint64_t most = of.value("times", std::uint64_t{1});
-  for (std::uint64_t n = 1 + rng.below(most); n > 0; --n) {
+  const std::uint64_t max_times = of.value("times", std::uint64_t{1});
+  for (std::uint64_t n = 1 + rng.below(max_times); n > 0; --n) {
     Fault fault{.node = node_of(roles.at(rng.below(roles.size())), scenario, rng),
                 .at = drawn(rng, of.value("within", 10.0)),
                 .length = drawn(rng, of.value("length", 0.0)),
@@ -97,7 +97,7 @@ void add_script(const Json& of, std::uint64_t seed, TestScenario& scenario) {
   scenario.dataset_size =
       1 + rng.below(std::max(of.value("batches", std::uint64_t{50}), std::uint64_t{1}));
   const std::uint64_t all = script.end(scenario.dataset_size);
-  if (rng.chance(1, 2)) script.patience = std::chrono::seconds(1);
+  if (rng.chance(1, 2)) script.timeout = std::chrono::seconds(1);
   if (rng.chance(1, 3)) script.max_steps = 1 + rng.below(all);
   for (std::uint32_t w = 0; w < scenario.run.workers; ++w) {
     const std::uint64_t batches = rng.below(1 + all / scenario.run.workers);
@@ -121,8 +121,8 @@ Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   }
   try {
     const Json& all = *parsed;
-    const std::uint32_t least = std::min(all.value("least_workers", 1U), 4U);
-    while (scenario.run.workers < least) scenario = draw_sound_workers(rng.next());
+    const std::uint32_t min_workers = std::min(all.value("least_workers", 1U), 4U);
+    while (scenario.run.workers < min_workers) scenario = draw_sound_workers(rng.next());
     if (auto ok = known(all, {"about", "least_workers", "policies", "samples", "is_calm",
                               "may_fail", "torn_percent", "script", "faults"});
         !ok) {

@@ -518,9 +518,9 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
   if (is_own_step) {  // SGD clips a large gradient, so it may move by less.
-    const double most = std::min(1.0, 2 * share);
+    const double max_share = std::min(1.0, 2 * share);
     const double given = is_corrected ? backdating.share : static_cast<double>(update.lr) / base;
-    share = adam_ ? most : std::min(given, most);
+    share = adam_ ? max_share : std::min(given, max_share);
   }
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("promise 2: a share of ", share, " is backdated as ", backdating.share);
@@ -531,9 +531,9 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
       (may_be_rest ? code_->linear->shape().partitions : scenario_.run.workers);
   const bool is_whole =
       code_ ? !may_be_rest : (scenario_.policy == "bsp" && is_calm_ && update.weight > 0);
-  const double least =
+  const double min_share =
       is_whole ? 1 : std::min(1.0, static_cast<double>(update.weight) / static_cast<double>(whole));
-  if (std::max<double>(share, update.share) < least - 1e-6 || share > 1) {
+  if (std::max<double>(share, update.share) < min_share - 1e-6 || share > 1) {
     return cat("promise 2: an update that weighs ", update.weight, " has a share of ", share);
   }
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
@@ -551,8 +551,8 @@ bool UpdateChecker::has_rate(const protocol::Update& update, double usual) const
   std::uint64_t left = span - done % span;
   const std::uint64_t last = scenario_.script ? scenario_.script->max_steps * unit() : 0;
   if (last > done) left = std::min(left, last - done);
-  const double least = usual * std::min(1.0, static_cast<double>(ratio(20 * left, span)));
-  return is_near(rate, std::clamp(rate, least, usual));
+  const double min_rate = usual * std::min(1.0, static_cast<double>(ratio(20 * left, span)));
+  return is_near(rate, std::clamp(rate, min_rate, usual));
 }
 
 // Under bsp, each update is the script's next batch, whoever comes and goes.

@@ -27,16 +27,16 @@ std::optional<std::vector<double>> parse_speeds(std::string_view text, std::uint
 }  // namespace
 
 std::vector<std::uint32_t> proportional(const std::vector<double>& speeds, std::uint32_t total,
-                                        std::uint32_t most) {
+                                        std::uint32_t max_load) {
   std::vector<std::uint32_t> counts(speeds.size());
   // Each item goes to the worker that would finish it first, unless that worker is full.
   for (std::uint32_t given = 0; given < total; ++given) {
     std::size_t next = speeds.size();
-    double least = INFINITY;
+    double min_finish = INFINITY;
     for (std::size_t w = 0; w < speeds.size(); ++w) {
       const double finishes = (counts[w] + 1) / speeds[w];
-      if (counts[w] < most && finishes < least) {
-        least = finishes;
+      if (counts[w] < max_load && finishes < min_finish) {
+        min_finish = finishes;
         next = w;
       }
     }

@@ -11,7 +11,7 @@ namespace paceline::core::lockstep {
 namespace {
 
 // Shortest timeout. A busy operating system may keep a healthy process from its core for this long.
-constexpr Duration kLeastJitter = std::chrono::milliseconds(50);
+constexpr Duration kMinJitter = std::chrono::milliseconds(50);
 // Only a takeover shows that the jitter is too large, and a large jitter prevents takeovers. So it
 // expires when both of these have passed without one. Learning it again then costs little.
 constexpr Duration kJitterLifetime = std::chrono::minutes(1);
@@ -23,7 +23,7 @@ constexpr double kUnknownSlowdown = 10;  // Allowance for a worker that is not m
 constexpr std::uint64_t kStepsToMeasure = 4;  // sync::StepTimer has noticed a new speed by then.
 // A stall counts as long if it lasts this many times the wait at a caution of 1.
 constexpr double kLongStall = 3;
-constexpr double kLeastCaution = 0.25;
+constexpr double kMinCaution = 0.25;
 constexpr double kForEver = 1e6;  // seconds
 constexpr std::size_t kMaxSubstitutes = 16;
 
@@ -36,7 +36,7 @@ double longest_work(const Wait& wait) {
 }  // namespace
 
 Stragglers::Stragglers(const RunState& run, const Job& job, const Replication& replication)
-    : run_(run), job_(job), replication_(replication), jitter_(kLeastJitter) {}
+    : run_(run), job_(job), replication_(replication), jitter_(kMinJitter) {}
 
 // ---- the deadline ----
 
@@ -47,13 +47,13 @@ bool Stragglers::is_overdue(std::optional<Wait> wait) {
     return false;
   }
   if (!timer_ || timer_->wait != *wait) {
-    if (now >= expiry_.time && run_.progress.step() >= expiry_.step) jitter_ = kLeastJitter;
+    if (now >= expiry_.time && run_.progress.step() >= expiry_.step) jitter_ = kMinJitter;
     const bool goes_on = timer_ && !timer_->wait.is_in_step && timer_->wait.place == wait->place;
     timer_ = {std::move(*wait), now, goes_on ? timer_->first_since : now};
   }
   const Time earliest = timer_->since + jitter_;
   if (now >= earliest && !timer_->deadline) {
-    timer_->deadline = earliest + from_seconds(std::min(patience(timer_->wait), kForEver));
+    timer_->deadline = earliest + from_seconds(std::min(timeout(timer_->wait), kForEver));
   }
   const Time deadline = timer_->deadline.value_or(earliest);
   if (now >= deadline) return true;
@@ -69,7 +69,7 @@ std::optional<double> Stragglers::predicted(WorkerId worker, const Wait& wait) c
   const double load =
       wait.loads.contains(worker) ? wait.loads.at(worker) : static_cast<double>(share->second);
   return time->fixed + time->per_sample * load +
-         run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+         run_.links.of(worker).seconds(job_.planner_input.bytes(job_.plan.encoding));
 }
 
 // Whether the worker's speed is unknown, and the others can go on without repeating anything.
@@ -84,7 +84,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const Member& member = run_.roster.at(worker);
   if (member.state == MemberState::Recalled || member.is_leaving) return HUGE_VAL;
   if (member.has_left_loop()) return 0;
-  const double link = run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding));
+  const double link = run_.links.of(worker).seconds(job_.planner_input.bytes(job_.plan.encoding));
   if (is_optional(worker, wait)) {  // After the Commit, the mean is on its way to the worker.
     const double waited = to_seconds(run_.out.now() - timer_->first_since);
     return job_.budget.grace() - waited + (wait.audit_seconds ? 0 : 2 * link);
@@ -102,7 +102,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   if (wait.audit_seconds) return kAuditSeconds + compiling + link + 2 * *wait.audit_seconds;
   if (member.state == MemberState::Follows) return replication_.replay.seconds_left(worker);
   const auto share = job_.plan.shares.find(worker);
-  const Candidate own = run_.step_times.describe(worker, job_.situation.batch);
+  const Candidate own = run_.step_times.describe(worker, job_.planner_input.batch);
   double resize = 0;
   // A new part size may make the script compile again. The run learns that cost from the worker's
   // second size, so for that size it allows a whole warm-up.
@@ -128,7 +128,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
 //
 // If the ready workers have needed longer than predicted, the batch is probably expensive for
 // everybody. `stretch` scales the predictions by that factor.
-double Stragglers::patience(const Wait& wait) const {
+double Stragglers::timeout(const Wait& wait) const {
   double due = 0;
   const auto is_spare = [&](WorkerId worker) { return is_optional(worker, wait); };
   const bool awaits_readings = wait.audit_seconds && !wait.is_in_step && wait.merge_bytes == 0;
@@ -141,13 +141,13 @@ double Stragglers::patience(const Wait& wait) const {
   std::vector<Candidate> ready;
   std::vector<sync::Capability> substitutes;
   for (const auto& [worker, worked] : wait.ready) {
-    const std::optional<Candidate> candidate = run_.candidate(worker, job_.situation.batch);
+    const std::optional<Candidate> candidate = run_.candidate(worker, job_.planner_input.batch);
     if (!candidate || !predicted(worker, wait)) continue;
     stretch = std::max(stretch, worked / *predicted(worker, wait));
     ready.push_back(*candidate);
     substitutes.push_back({*candidate->time, candidate->capacity});
   }
-  const std::optional<sync::Shares> shares = sync::divide(job_.situation.batch, substitutes);
+  const std::optional<sync::Shares> shares = sync::divide(job_.planner_input.batch, substitutes);
   if (!shares) return HUGE_VAL;
   for (std::size_t w = 0; w < ready.size(); ++w) {
     price = std::max(price, ready[w].seconds_to_take(shares->samples[w]));
@@ -203,9 +203,9 @@ void Stragglers::reported(WorkerId worker) {
   // early, so the jitter grows by the missing time. After a long stall the wait was wasted, so the
   // caution halves.
   const Duration missed_by = record.away - record.waited;
-  jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kLeastJitter, jitter_ / 2);
+  jitter_ = missed_by < record.waited ? jitter_ + missed_by : std::max(kMinJitter, jitter_ / 2);
   const bool was_long = caution_ * to_seconds(record.away) > kLongStall * to_seconds(record.waited);
-  caution_ = was_long ? std::max(kLeastCaution, caution_ / 2) : std::min(1.0, 2 * caution_);
+  caution_ = was_long ? std::max(kMinCaution, caution_ / 2) : std::min(1.0, 2 * caution_);
 }
 
 std::set<WorkerId> Stragglers::late() const {

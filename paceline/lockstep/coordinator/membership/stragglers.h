@@ -31,15 +31,15 @@ struct Wait {
 //
 //   jitter + due + caution * price
 //
-//   jitter   allowance for the operating system's scheduling, at least kLeastJitter
+//   jitter   allowance for the operating system's scheduling, at least kMinJitter
 //   due      time that a healthy worker may still need, from its measured steps: expected()
 //   price    cost of going on without it: the repeated step, new part sizes, and catching up.
 //            It is scaled up by how much slower the others are without the worker. If the step
 //            uses a group of NCCL or Gloo, the measured time to form a new one is added
-//   caution  1 at first. It halves, down to kLeastCaution, while stalls turn out to be long
+//   caution  1 at first. It halves, down to kMinCaution, while stalls turn out to be long
 //
 // For example, a worker should need another 0.1 s, and the price is 0.4 s. The worker is late after
-// 0.05 + 0.1 + 0.4 = 0.55 s. patience() computes all but the jitter.
+// 0.05 + 0.1 + 0.4 = 0.55 s. timeout() computes all but the jitter.
 //
 // Source: the ski rental problem (Karlin et al. 1988). Nobody can predict how long a stall lasts. A
 // run that waits until it has lost the price loses at most twice as much as the best choice. This
@@ -78,7 +78,7 @@ class Stragglers {
     Duration away{};
   };
 
-  double patience(const Wait& wait) const;
+  double timeout(const Wait& wait) const;
   bool is_optional(WorkerId worker, const Wait& wait) const;
   double expected(WorkerId worker, const Wait& wait, double stretch) const;
   std::optional<double> predicted(WorkerId worker, const Wait& wait) const;

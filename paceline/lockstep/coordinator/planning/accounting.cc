@@ -15,7 +15,7 @@ void Accounting::look_ahead() {
   if (const auto time = run_.step_times.of(id)) main_time_ = time;
   const bool is_timed = main_time_ || job_.plan.shares.empty() || job_.plan.shares.contains(id);
   const bool has_baseline = main != nullptr && main->script.capacity >= script.units && is_timed;
-  job_.budget.waive(job_.situation.user.wants_all_workers() || !has_baseline);
+  job_.budget.waive(job_.planner_input.user.wants_all_workers() || !has_baseline);
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   job_.budget.look_ahead(main_time_.value_or(sync::StepTime{}).of(script.units),
                          real(end - std::min(end, run_.progress.step())));
@@ -45,7 +45,7 @@ void Accounting::record(const ClosedRound& closed) {
   // Only a typical round shows whether the plan gains time. The first round of a plan includes its
   // state transfers. The round after an audit includes corrections of the stopwatch.
   // While its group forms, a plan takes a slower route.
-  const bool is_usual = !is_alone && !closed.is_audit && !job_.situation.backends.is_forming;
+  const bool is_usual = !is_alone && !closed.is_audit && !job_.planner_input.backends.is_forming;
   const bool was_usual = std::exchange(was_usual_, is_usual);
   const bool tests_plan = was_usual && is_usual && !is_new;
   // After a restart or a change of the main script, its stopwatch begins anew, so this interval
@@ -83,16 +83,16 @@ double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> ca
   for (Candidate& worker : workers) {
     if (!plan.shares.contains(worker.id) || worker.has_weights) continue;
     // A straggler's return is a part of the plan's running costs, which the budget measures.
-    const bool returns = job_.situation.late.contains(worker.id) && !worker.is_on_trial;
+    const bool returns = job_.planner_input.late.contains(worker.id) && !worker.is_on_trial;
     worker.has_weights = worker.has_optimizer = returns;
     if (!main_time_) worker.time.reset();  // The credit lacks its steps, so only seconds count.
     if (!returns) snapshot = to_seconds(replication_.snapshots.cost());
   }
   // A main worker that sits out needs a transfer after each epoch. Only the epochs that will surely
   // come count here. The guessed ones grow with the run, so the credit would never cover them.
-  Situation situation = job_.situation;
-  if (job_.script.last_step == 0) situation.steps_left = real(job_.script.epoch_steps);
-  const Estimator estimator(situation, workers);
+  PlannerInput planner_input = job_.planner_input;
+  if (job_.script.last_step == 0) planner_input.steps_left = real(job_.script.epoch_steps);
+  const Estimator estimator(planner_input, workers);
   return snapshot + CostModel::of(plan.mode, estimator)->change_seconds(plan);
 }
 
@@ -126,12 +126,12 @@ std::optional<Refusal> Accounting::refusal(const Plan& plan,
       plan.shares, [&](const auto& share) { return !job_.plan.shares.contains(share.first); });
   // No audit can cover the last step, so a run that trains alone does not begin to share there.
   const bool begins_sharing = job_.plan.shares.size() == 1 && plan.shares.size() > 1;
-  if (begins_sharing && job_.situation.steps_left <= 1) return Refusal::FewSteps;
+  if (begins_sharing && job_.planner_input.steps_left <= 1) return Refusal::FewSteps;
   TimeBudget::Request request{.cost = is_new ? entry_seconds(plan, candidates) : 0};
   if (!main_time_ && request.cost == 0) return std::nullopt;
   if (!main_time_)
     return job_.budget.refusal(request) ? std::optional(Refusal::NoCredit) : std::nullopt;
-  if (request.cost > 0) request.payback_steps = job_.situation.steps_left;
+  if (request.cost > 0) request.payback_steps = job_.planner_input.steps_left;
   // The upkeep decides about a running plan only when an epoch begins. A worker can then leave
   // without a further audit, and a load peak inside an epoch does not drive it out. A trial's
   // estimates are too rough for this, unless dry runs have calibrated its new workers.

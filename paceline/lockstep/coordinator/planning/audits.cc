@@ -27,9 +27,9 @@ bool shares_steps(const Plan& plan) { return plan.shares.size() > 1; }
 // In a script's own loop, the other workers make one step of an audit without the fastest one. That
 // step is slow if the fastest one usually computes most of the batch.
 bool has_costly_audits(const Plan& plan, const protocol::Enroll& script) {
-  const auto is_most = [&](const auto& share) { return 5 * share.second >= 3 * script.units; };
+  const auto is_dominant = [&](const auto& share) { return 5 * share.second >= 3 * script.units; };
   return shares_steps(plan) && !script.auditing.can_add_dry_runs &&
-         std::ranges::any_of(plan.shares, is_most);
+         std::ranges::any_of(plan.shares, is_dominant);
 }
 
 // Whether a takeover has ended the sharing before an audit could cover the last shared steps.
@@ -42,7 +42,7 @@ bool is_cut_off(const LockstepStats& stats, const AuditSchedule& schedule) {
 }  // namespace
 
 Audits::Audits(RunState& run, const Job& job)
-    : run_(run), job_(job), judge_(job.script, *run.stats.lockstep, job.situation.user) {}
+    : run_(run), job_(job), judge_(job.script, *run.stats.lockstep, job.planner_input.user) {}
 
 // ---- what the run learns ----
 
@@ -98,7 +98,7 @@ void Audits::note_agreement(const AuditTeam& team) {
 }
 
 bool Audits::explains_drift() const {
-  return attempt_ && !stats_.shared && !job_.situation.user.must_split;
+  return attempt_ && !stats_.shared && !job_.planner_input.user.must_split;
 }
 
 std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
@@ -211,7 +211,7 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
 }
 
 AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
-  const sync::Batching& batch = job_.situation.batch;
+  const sync::Batching& batch = job_.planner_input.batch;
   AuditTeam team{.trainer = trainer,
                  .capacity = batch.samples,
                  .batch = batch,
@@ -231,7 +231,7 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
 // Divides the batch around the readings. The step has no shares if nobody is free to train it.
 AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share) const {
   AuditStep step{.orders = std::move(orders)};
-  sync::Batching batch = job_.situation.batch;
+  sync::Batching batch = job_.planner_input.batch;
   const auto is_free = [&](WorkerId id) {
     return job_.script.auditing.can_add_dry_runs || step.orders.at(id).tasks.empty();
   };
@@ -242,7 +242,8 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
     sync::StepTime time = known.value_or(sync::StepTime{0, 1e-9});
     double reading = 0;
     for (const protocol::Audit::Task& task : order.tasks) reading += time.of(task.range.count);
-    step.seconds = std::max(step.seconds, reading + (is_free(worker) ? time.of(batch.least) : 0));
+    step.seconds =
+        std::max(step.seconds, reading + (is_free(worker) ? time.of(batch.min_part) : 0));
     const protocol::Enroll& script = run_.roster.at(worker).script;
     const bool may_help = known && (may_share || (!is_free(trainer) && holds_batch(script)));
     if (!is_free(worker) || (worker != trainer && !may_help)) continue;
@@ -250,7 +251,7 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
     workers.push_back(worker);
     abilities.push_back({time, script.capacity});
   }
-  if (!may_share) batch.least = batch.samples;
+  if (!may_share) batch.min_part = batch.samples;
   const std::optional<sync::Shares> shares = sync::divide(batch, abilities);
   for (std::size_t w = 0; shares && w < workers.size(); ++w) {
     if (shares->samples[w] > 0) step.shares[workers[w]] = shares->samples[w];
@@ -263,7 +264,7 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
 // the gap after half of the remaining steps.
 double Audits::upkeep(const Plan& plan) const {
   if (job_.script.last_step > 0) return 0;
-  const auto half_of_rest = static_cast<std::uint64_t>(job_.situation.steps_left / 2);
+  const auto half_of_rest = static_cast<std::uint64_t>(job_.planner_input.steps_left / 2);
   const std::uint64_t gap = AuditSchedule::gap_near_ends(
       job_.script, run_.progress.step() + half_of_rest, has_costly_audits(plan, job_.script));
   return cost(plan, true, plan.step_seconds) / static_cast<double>(gap);
@@ -339,7 +340,7 @@ void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {
   if (end <= begin) return;
   if (!shares_steps(job_.plan)) {
     // The run does not wait for the late worker. If it returns, its next audit ends the doubt.
-    const bool is_missed = can_compare() && !job_.situation.user.merges && is_near_end(end - 1);
+    const bool is_missed = can_compare() && !job_.planner_input.user.merges && is_near_end(end - 1);
     if (is_missed && stats_.doubt.empty() && is_cut_off(*run_.stats.lockstep, schedule_))
       run_.metrics.set_doubt(judge_.give_up(kLateAtEnd).doubt);
     return;

@@ -18,7 +18,7 @@ namespace paceline::core::lockstep {
 // over their parts. Workers that merge never have equal weights, so they cannot be compared. Such a
 // run makes one background audit instead: one worker trains alone, while each auditor compares its
 // own readings outside the training steps. Later that run only lets one worker make a few whole
-// steps, which the Speedometer times.
+// steps, which the SpeedupEstimator times.
 //
 // Invariants: (1) no step is shared before the first audit has ended; (2) the steps of an attempt
 // follow each other, with a barrier before each.

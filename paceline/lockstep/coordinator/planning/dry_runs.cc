@@ -16,14 +16,14 @@ bool DryRuns::can_calibrate(WorkerId member) const {
 bool DryRuns::needs_calibration(WorkerId member) const {
   if (!can_calibrate(member) || calibrated_.contains(member)) return false;
   const bool is_cold = run_.roster.at(member).report->released == 0 && !orders_.contains(member);
-  return is_cold || (!run_.step_times.of(member) && !job_.situation.user.wants_all_workers());
+  return is_cold || (!run_.step_times.of(member) && !job_.planner_input.user.wants_all_workers());
 }
 
 void DryRuns::calibrate(WorkerId member) {
-  const sync::Batching& batch = job_.situation.batch;
-  const std::uint64_t most = std::min(batch.samples, run_.roster.at(member).script.capacity);
-  const std::uint64_t small = batch.small_part() <= most ? batch.small_part() : batch.least;
-  const std::uint64_t wanted = std::min(std::max(2 * small, batch.samples / 4), most);
+  const sync::Batching& batch = job_.planner_input.batch;
+  const std::uint64_t max_part = std::min(batch.samples, run_.roster.at(member).script.capacity);
+  const std::uint64_t small = batch.small_part() <= max_part ? batch.small_part() : batch.min_part;
+  const std::uint64_t wanted = std::min(std::max(2 * small, batch.samples / 4), max_part);
   const std::uint64_t large = std::max(small, wanted - wanted % small);
   calibrated_.insert(member);
   const Tasks tasks{{0, {0, small}}, {1, {0, large}}, {2, {0, small}}};
@@ -102,9 +102,9 @@ bool DryRuns::needs_barriers(std::uint64_t step) const {
 // finished already.
 bool DryRuns::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
-  const auto patience = [&](WorkerId worker) -> Duration {
+  const auto timeout = [&](WorkerId worker) -> Duration {
     if (!run_.options.takes_over || run_.findings.must_wait()) return kLongestStall;
-    if (job_.situation.user.wants_all_workers()) return kWaitIfWanted;
+    if (job_.planner_input.user.wants_all_workers()) return kWaitIfWanted;
     // A worker that was late in its audit has had its wait. The credit must remain for its join.
     if (job_.script.auditing.can_add_dry_runs || run_.stats_of(worker).late.stalls > 0) return {};
     return from_seconds(job_.budget.grace() - job_.budget.step_alone());
@@ -112,7 +112,7 @@ bool DryRuns::holds_barrier(std::uint64_t step) const {
   return std::ranges::any_of(orders_, [&](const auto& entry) {
     const auto& [worker, order] = entry;
     const Member& member = run_.roster.at(worker);
-    if (order.aligned_step != step || run_.out.now() >= order.sent + patience(worker)) return false;
+    if (order.aligned_step != step || run_.out.now() >= order.sent + timeout(worker)) return false;
     return member.is_available() &&
            (is_busy(worker, step) || member.report->epoch + 1 < run_.progress.loop().epoch);
   });

@@ -12,11 +12,11 @@ std::optional<protocol::Finding> MergeAdvisor::review(std::span<const Candidate>
   constexpr std::size_t kEstimates = 7;
   constexpr Duration kBetweenEstimates = std::chrono::seconds(2);
   if (gains_.size() == kEstimates || run_.out.now() < due_) return std::nullopt;
-  if (job_.situation.user.merges || run_.findings.would_merges_harm() ||
+  if (job_.planner_input.user.merges || run_.findings.would_merges_harm() ||
       run_.options.transport == Transport::Collective)
     return std::nullopt;
   due_ = run_.out.now() + kBetweenEstimates;
-  if (const auto gain = gain_of_merging(job_.situation, candidates, job_.plan)) {
+  if (const auto gain = gain_of_merging(job_.planner_input, candidates, job_.plan)) {
     gains_.push_back(*gain);
   } else {
     gains_.clear();

@@ -15,9 +15,9 @@ namespace {
 constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
 // Time for which another mode or other workers must seem better before the plan changes. So a short
 // load peak on one host changes nothing.
-constexpr Duration kPatience = std::chrono::seconds(2);
+constexpr Duration kSwitchDelay = std::chrono::seconds(2);
 constexpr double kLongStepSeconds = 0.25;
-constexpr double kLeastStepsLeft = 200;
+constexpr double kMinStepsLeft = 200;
 
 // Estimates the remaining steps. If the script does not name its last step, this assumes that a run
 // that has lasted long will go on for as long again.
@@ -27,7 +27,7 @@ double steps_left(const protocol::Enroll& script, std::uint64_t step, std::uint6
   };
   if (script.last_step > 0) return before(script.last_step);
   return std::max(
-      {script.epoch_steps > 0 ? before(until) : 0, static_cast<double>(step), kLeastStepsLeft});
+      {script.epoch_steps > 0 ? before(until) : 0, static_cast<double>(step), kMinStepsLeft});
 }
 
 protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& finding,
@@ -62,19 +62,19 @@ void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
 void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
   const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
   if (!has_changed || (plan_.shares.size() > 1 && !plan_.shares.contains(worker))) return;
-  situation_.corrections = {};
+  planner_input_.corrections = {};
   job_.budget.trust_estimates();
 }
 
 // A slow exchange does not show which link has caused it. So this lowers the estimates of all
 // remote links in the plan. Later probes raise those of the healthy links again.
 void Scheduler::blame_links(const Plan& plan) {
-  const double slowdown = situation_.corrections.slowdown();
+  const double slowdown = planner_input_.corrections.slowdown();
   if (slowdown == 1) return;
   for (const auto& [worker, share] : plan.shares) {
     if (run_.roster.is_remote(worker)) run_.links.slow_down(worker, slowdown);
   }
-  situation_.corrections = {};
+  planner_input_.corrections = {};
   job_.budget.trust_estimates();
 }
 
@@ -85,7 +85,7 @@ void Scheduler::review_busy_links(std::span<const Candidate> workers) {
     const bool may_be_cleared = worker.link.source == Link::Source::Exchanges &&
                                 workers.size() > 2 &&
                                 worker.link.seconds(kProbedBytes) < plan_.step_seconds;
-    if (worker.is_remote && (may_be_cleared || situation_.corrections.suggests_faster_links()))
+    if (worker.is_remote && (may_be_cleared || planner_input_.corrections.suggests_faster_links()))
       run_.links.review(worker.id, true);
   }
 }
@@ -99,7 +99,7 @@ void Scheduler::review_idle_links() {
 }
 
 void Scheduler::follow_rule() {
-  situation_.batch = batching_of(job_.script, run_.progress.rule());
+  planner_input_.batch = batching_of(job_.script, run_.progress.rule());
   audits_.restart();
   rounds_.drain();
 }
@@ -107,16 +107,17 @@ void Scheduler::follow_rule() {
 void Scheduler::learn(const ClosedRound& closed) {
   std::vector<Candidate> all;
   for (const WorkerId worker : run_.roster.present()) {
-    if (auto found = run_.candidate(worker, situation_.batch)) all.push_back(std::move(*found));
+    if (auto found = run_.candidate(worker, planner_input_.batch)) all.push_back(std::move(*found));
   }
   accounting_.record(closed);
-  speedometer_.update(situation_, all, closed);
+  speedup_estimator_.update(planner_input_, all, closed);
   const std::vector<Candidate> workers = trainers();
   if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
-    situation_.corrections.observe_collective(situation_, workers, *closed.exchange_seconds);
+    planner_input_.corrections.observe_collective(planner_input_, workers,
+                                                  *closed.exchange_seconds);
   } else if (closed.exchange_seconds && workers.size() > 1) {
-    situation_.corrections.observe(situation_, workers, closed.mode, closed.encoding,
-                                   *closed.exchange_seconds);
+    planner_input_.corrections.observe(planner_input_, workers, closed.mode, closed.encoding,
+                                       *closed.exchange_seconds);
     if (merges(closed.mode)) blame_links(plan_);
     review_busy_links(workers);
   }
@@ -128,15 +129,15 @@ void Scheduler::renew_trials() {
     // Dry runs measure a worker again at no cost to the others. Without them, the worker must take
     // part in real steps, and the credit must cover three steps at its last speed.
     const double step =
-        run_.step_times.of(worker).value_or(sync::StepTime{}).of(situation_.batch.least);
+        run_.step_times.of(worker).value_or(sync::StepTime{}).of(planner_input_.batch.min_part);
     const bool is_affordable = dry_runs_.can_calibrate(worker) || 3 * step < job_.budget.credit();
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) && is_affordable &&
                !dry_runs_.is_busy(worker, rounds_.next_step()) &&
-               run_.step_times.sits_out(worker, run_.out.now(), situation_, run_.links.of(worker),
-                                        plan_.step_seconds)) {
-      situation_.corrections = {};
+               run_.step_times.sits_out(worker, run_.out.now(), planner_input_,
+                                        run_.links.of(worker), plan_.step_seconds)) {
+      planner_input_.corrections = {};
       dry_runs_.allow_calibration(worker);
     }
   }
@@ -246,9 +247,9 @@ void Scheduler::plan_again(std::span<const Candidate> all) {
   if (plan.continues(plan_)) return adopt(next, std::move(plan), all);
   const bool is_urgent =
       suggestion->source == Suggestion::Source::Budget || !rules_of(next).is_typical;
-  const bool has_patience =
-      rules_of(job_.activity()).is_patient && run_.out.now() - chosen_at_ < kPatience;
-  if (is_urgent || !has_patience) rounds_.drain();
+  const bool can_wait =
+      rules_of(job_.activity()).is_patient && run_.out.now() - chosen_at_ < kSwitchDelay;
+  if (is_urgent || !can_wait) rounds_.drain();
 }
 
 void Scheduler::assign(std::uint64_t until) {
@@ -267,15 +268,15 @@ void Scheduler::assign(std::uint64_t until) {
 std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   const auto [epoch, until] = run_.progress.loop();
   const std::uint64_t step = best != nullptr ? best->position.step : rounds_.next_step();
-  situation_.steps_left = steps_left(job_.script, step, until);
-  situation_.machines = rounds_.all_reduce().machines();
-  situation_.backends = rounds_.all_reduce().backends();
+  planner_input_.steps_left = steps_left(job_.script, step, until);
+  planner_input_.machines = rounds_.all_reduce().machines();
+  planner_input_.backends = rounds_.all_reduce().backends();
   std::optional<WorkerId> source = best != nullptr ? best->worker : std::nullopt;
   if (best == nullptr && !plan_.shares.empty()) source = replication_.transfers.nearest();
   const MergeLog& log = replication_.merge_log;
   std::vector<Candidate> found;
   for (const auto& [worker, member] : run_.roster.all()) {
-    std::optional<Candidate> candidate = run_.candidate(worker, situation_.batch);
+    std::optional<Candidate> candidate = run_.candidate(worker, planner_input_.batch);
     if (!candidate || !member.is_available() || member.is_quarantined) continue;
     if (dry_runs_.is_busy(worker, step)) continue;
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
@@ -308,15 +309,15 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
   if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
   const double credit = std::max(0.0, job_.budget.credit());
   if (worker.bound) {
-    const double step = seconds_alone(situation_, all).value_or(HUGE_VAL);
-    return worker.bound->of(situation_.batch.small_part()) < step + credit / 4;
+    const double step = seconds_alone(planner_input_, all).value_or(HUGE_VAL);
+    return worker.bound->of(planner_input_.batch.small_part()) < step + credit / 4;
   }
   // Before a new phase or coordinator, the links have carried gradients already.
   if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
   double exchange = static_cast<double>(all.size() - 1) *
-                    worker.link.seconds(situation_.bytes(situation_.lossless()));
-  if (!situation_.backend(all).empty())
-    exchange = std::min(exchange, situation_.corrections.gradient_seconds(situation_, all));
+                    worker.link.seconds(planner_input_.bytes(planner_input_.lossless()));
+  if (!planner_input_.backend(all).empty())
+    exchange = std::min(exchange, planner_input_.corrections.gradient_seconds(planner_input_, all));
   return exchange * (job_.script.auditing.can_add_dry_runs ? 2 : 3) < credit;
 }
 
@@ -330,10 +331,10 @@ bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
 // still meet in the first audit, whose steps show whether sharing pays.
 std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
                                          const Plan& current) const {
-  std::optional<Plan> plan = run_.options.choose(situation_, candidates, current);
+  std::optional<Plan> plan = run_.options.choose(planner_input_, candidates, current);
   if (!plan || plan->shares.size() == candidates.size() || !job_.is_at_start(run_.progress))
     return plan;
-  const std::optional<Plan> joint = choose_together(situation_, candidates);
+  const std::optional<Plan> joint = choose_together(planner_input_, candidates);
   return joint && audits_.is_due(*joint, run_.progress.step()) ? joint : plan;
 }
 
@@ -349,13 +350,13 @@ std::optional<Suggestion> Scheduler::affordable_suggestion(std::vector<Candidate
     const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
     return std::tuple(!worker.is_main, !worker.has_weights, seconds);
   });
-  situation_.refusal.reset();
+  planner_input_.refusal.reset();
   while (candidates.size() > 1) {
     const std::optional<Refusal> refusal = accounting_.refusal(suggestion.plan, all);
     if (!refusal) break;
-    situation_.refusal = refusal;
+    planner_input_.refusal = refusal;
     candidates.resize(candidates.size() - 1 - candidates.size() / 8);
-    std::optional<Plan> smaller = run_.options.choose(situation_, candidates, current);
+    std::optional<Plan> smaller = run_.options.choose(planner_input_, candidates, current);
     if (!smaller) break;
     suggestion = {std::move(*smaller), Suggestion::Source::Budget};
   }
@@ -367,8 +368,8 @@ std::optional<Suggestion> Scheduler::next_suggestion(std::span<const Candidate> 
   if (audits_.keeps_plan(step) && is_plan_present(candidates))
     return Suggestion{plan_, Suggestion::Source::Audits};
   accounting_.look_ahead();
-  situation_.credit = job_.budget.credit();
-  situation_.late = stragglers_.late();
+  planner_input_.credit = job_.budget.credit();
+  planner_input_.late = stragglers_.late();
   // A plan that has only served the first audit has shared no step, so its speed is unknown. The
   // planner usually prefers the current plan. It gets an empty one here, and chooses freely.
   const bool is_untried =
@@ -380,7 +381,8 @@ std::optional<Suggestion> Scheduler::next_suggestion(std::span<const Candidate> 
   if (auto suggestion = affordable_suggestion(std::move(ready), current)) return suggestion;
   if (audits_.is_background()) return std::nullopt;
   // The ready workers cannot compute a batch, so the others join without a calibration.
-  if (auto plan = run_.options.choose(situation_, candidates, current)) return Suggestion{*plan};
+  if (auto plan = run_.options.choose(planner_input_, candidates, current))
+    return Suggestion{*plan};
   return std::nullopt;
 }
 
@@ -468,7 +470,7 @@ void Scheduler::adopt_broadcast(const Proposal& proposal, const BestReplica& bes
   double one_bit = 0;  // seconds
   for (const Candidate& worker : proposal.candidates) {
     if (gains_from_broadcast(plan, worker))
-      one_bit += worker.link.seconds_per_byte * situation_.float32_bytes / 32;
+      one_bit += worker.link.seconds_per_byte * planner_input_.float32_bytes / 32;
   }
   const std::uint64_t step = best.position.step;
   const std::uint64_t unmerged = step - std::min(step, replication_.merge_log.last_step());
@@ -476,7 +478,7 @@ void Scheduler::adopt_broadcast(const Proposal& proposal, const BestReplica& bes
   adopt(Activity::Broadcast,
         {.mode = protocol::Mode::Local,
          .shares = {{*best.worker, job_.script.units}},
-         .encoding = {Compression::Sparse, std::clamp(bits, kLeastBits, kClosingBits)},
+         .encoding = {Compression::Sparse, std::clamp(bits, kMinBits, kClosingBits)},
          .step_seconds = plan.step_seconds},
         proposal.candidates);
 }
@@ -485,7 +487,7 @@ void Scheduler::restart_with(std::optional<WorkerId> worker) {
   plan_.shares.clear();
   if (!worker) return;
   plan_ = {.shares = {{*worker, job_.script.units}}};
-  situation_.activity = Activity::Train;
+  planner_input_.activity = Activity::Train;
 }
 
 void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> candidates) {
@@ -494,7 +496,7 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
     if (!plan_.shares.contains(worker)) run_.links.cancel(worker);  // The rounds need its link.
   }
   const Plan before = std::exchange(plan_, std::move(plan));
-  situation_.activity = activity;
+  planner_input_.activity = activity;
   for (const auto& [worker, share] : before.shares) {
     if (!plan_.shares.contains(worker) && !audits_.is_background()) audits_.forget(worker);
   }
@@ -533,7 +535,7 @@ void Scheduler::inform_user(std::span<const Candidate> candidates) {
 // Says whether workers sit out only because the batch cannot be divided. If a step depends on its
 // worker or on its loop's position, no other way helps, and the audit has said what to change.
 bool Scheduler::needs_another_way(std::span<const Candidate> candidates) const {
-  return candidates.size() > 1 && situation_.is_indivisible() &&
+  return candidates.size() > 1 && planner_input_.is_indivisible() &&
          run_.progress.rule().audit_result != protocol::AuditResult::Varies;
 }
 
@@ -542,14 +544,14 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
     return worker.time || !plan_.shares.contains(worker.id);
   });
   const bool has_new_route =
-      plan_.suits_collective() && situation_.backend(plan_) != explained_.backend;
+      plan_.suits_collective() && planner_input_.backend(plan_) != explained_.backend;
   const bool is_stuck = needs_another_way(candidates);
   const bool is_news = !plan_.continues(explained_.plan) || has_new_route ||
                        candidates.size() > explained_.among ||
                        (is_stuck && !explained_.needs_another_way);
   // An estimate near a threshold may change the refusal again and again. The status follows it, but
   // the log gets only a refusal that is more lasting than the last one there.
-  const std::optional<Refusal> refusal = situation_.refusal;
+  const std::optional<Refusal> refusal = planner_input_.refusal;
   // Near its end, each run has too few steps left. That must not hide the reason until then.
   const bool hides_reason = refusal == Refusal::FewSteps && explained_.refusal > refusal;
   const bool has_new_refusal = refusal != explained_.refusal && !hides_reason;
@@ -560,12 +562,15 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   };
   if (!is_measured || !(is_news || has_new_refusal || std::ranges::any_of(plan_.shares, has_moved)))
     return;
-  explained_ = {
-      plan_,   std::max(explained_.among, candidates.size()),  situation_.backend(plan_), is_stuck,
-      refusal, is_logged ? refusal : explained_.logged_refusal};
-  std::string reason = explain(situation_, candidates, plan_);
+  explained_ = {plan_,
+                std::max(explained_.among, candidates.size()),
+                planner_input_.backend(plan_),
+                is_stuck,
+                refusal,
+                is_logged ? refusal : explained_.logged_refusal};
+  std::string reason = explain(planner_input_, candidates, plan_);
   std::optional<std::string> obstacle = run_.findings.why_no_servers();
-  if (is_stuck && !obstacle && !links_allow_policy(situation_, candidates))
+  if (is_stuck && !obstacle && !links_allow_policy(planner_input_, candidates))
     obstacle = "ElasticBSP cannot help, because the other workers or their links are too slow";
   if (is_stuck && obstacle) reason += cat(". ", *obstacle);
   run_.metrics.set_reason(std::move(reason));

@@ -9,7 +9,7 @@
 #include "paceline/lockstep/coordinator/planning/accounting.h"
 #include "paceline/lockstep/coordinator/planning/dry_runs.h"
 #include "paceline/lockstep/coordinator/planning/merge_advisor.h"
-#include "paceline/lockstep/coordinator/planning/speedometer.h"
+#include "paceline/lockstep/coordinator/planning/speedup_estimator.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
 
 namespace paceline::core::lockstep {
@@ -40,7 +40,7 @@ class Scheduler {
 
   const Audits& audits() const { return audits_; }
   const DryRuns& dry_runs() const { return dry_runs_; }
-  Speedometer& speedometer() { return speedometer_; }
+  SpeedupEstimator& speedup_estimator() { return speedup_estimator_; }
 
   void take(WorkerId worker, const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Probe& answer);
@@ -108,7 +108,7 @@ class Scheduler {
   RunState& run_;
   Job& job_;
   Plan& plan_ = job_.plan;
-  Situation& situation_ = job_.situation;
+  PlannerInput& planner_input_ = job_.planner_input;
   Replication& replication_;
   Membership& members_;
   Rounds& rounds_;
@@ -117,7 +117,7 @@ class Scheduler {
   DryRuns dry_runs_{run_, job_};
   Accounting accounting_{run_, job_, replication_, audits_};
   MergeAdvisor merge_advisor_{run_, job_};
-  Speedometer speedometer_{run_.progress, run_.metrics};
+  SpeedupEstimator speedup_estimator_{run_.progress, run_.metrics};
   Time chosen_at_{};
   struct {
     Plan plan;

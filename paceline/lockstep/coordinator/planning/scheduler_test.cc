@@ -49,7 +49,7 @@ TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
     Scheduler fresh{run, job, replication, members, rounds, stragglers};
     std::vector<Candidate> all;
     for (const WorkerId worker : run.roster.present())
-      all.push_back(run.candidate(worker, job.situation.batch).value());
+      all.push_back(run.candidate(worker, job.planner_input.batch).value());
     fresh.adopt(Activity::Train, {.shares = {{kMain, 12}}}, all);
     return run.stats.lockstep->advises_policy;
   };

@@ -13,10 +13,11 @@ constexpr const char* kSkippedSteps = "skipped_steps";
 bool is_about_skips(const Difference& reason) { return reason.kind == kSkippedSteps; }
 
 std::string list_some(std::vector<std::string> texts) {
-  constexpr std::size_t kMostWorkers = 4;
-  if (texts.size() > kMostWorkers) {
-    texts[kMostWorkers - 1] = cat(texts.size() - kMostWorkers + 1, " more workers did likewise");
-    texts.resize(kMostWorkers);
+  constexpr std::size_t kMaxNamedWorkers = 4;
+  if (texts.size() > kMaxNamedWorkers) {
+    texts[kMaxNamedWorkers - 1] =
+        cat(texts.size() - kMaxNamedWorkers + 1, " more workers did likewise");
+    texts.resize(kMaxNamedWorkers);
   }
   return join(texts, "; ");
 }

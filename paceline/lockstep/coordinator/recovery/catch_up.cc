@@ -31,13 +31,13 @@ double Replication::copy_seconds(WorkerId worker) const {
   if (!merges(run.progress.mode()) || !run.roster.find(worker) || transfers.is_sending(worker))
     return replay.copy_seconds(worker);
   return transfer_seconds(snapshots, run.links.of(worker),
-                          job.situation.bytes({Compression::Sparse, kClosingBits}));
+                          job.planner_input.bytes({Compression::Sparse, kClosingBits}));
 }
 
 // A late main script must replay every step, and local steps cannot be replayed. So if the run
 // merges, the price for the main worker is infinite, and the run waits for it.
 double Replication::price(WorkerId worker) const {
-  if (!job.situation.user.merges) return replay.price(worker);
+  if (!job.planner_input.user.merges) return replay.price(worker);
   return worker == run.roster.main() ? HUGE_VAL : copy_seconds(worker);
 }
 
@@ -45,15 +45,15 @@ double Replication::price(WorkerId worker) const {
 
 double Replayer::copy_seconds(WorkerId worker) const {
   return transfer_seconds(snapshots_, run_.links.of(worker),
-                          kReplicaOverModel * job_.situation.float32_bytes);
+                          kReplicaOverModel * job_.planner_input.float32_bytes);
 }
 
 // A replayed step runs the loop's body on the smallest possible part. The next mean travels
 // meanwhile, so the slower of the two sets the time.
 double Replayer::replay_seconds(WorkerId worker) const {
   const sync::StepTime time = run_.step_times.of(worker).value_or(sync::StepTime{});
-  return std::max(time.of(job_.situation.batch.least),
-                  run_.links.of(worker).seconds(job_.situation.bytes(job_.plan.encoding)));
+  return std::max(time.of(job_.planner_input.batch.min_part),
+                  run_.links.of(worker).seconds(job_.planner_input.bytes(job_.plan.encoding)));
 }
 
 bool Replayer::can_catch_up(WorkerId worker) const {
@@ -114,7 +114,7 @@ bool Replayer::needs_means() const {
 void Replayer::expect_stragglers(std::span<const Candidate> candidates, Plan& current) const {
   if (!is_possible()) return;
   for (const Candidate& candidate : candidates) {
-    if (!job_.situation.late.contains(candidate.id)) continue;
+    if (!job_.planner_input.late.contains(candidate.id)) continue;
     current.shares.try_emplace(candidate.id, 0);
     if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
   }

@@ -55,7 +55,7 @@ class Replayer {
     bool has_fetched = false;
   };
 
-  bool is_possible() const { return !job_.situation.user.merges; }
+  bool is_possible() const { return !job_.planner_input.user.merges; }
   double replay_seconds(WorkerId worker) const;  // of one step
   bool can_catch_up(WorkerId worker) const;
   bool prefers_replay(WorkerId worker, std::uint64_t steps) const;
@@ -82,8 +82,8 @@ struct Replication {
   const RunState& run;
   const Job& job;
   Snapshots snapshots;
-  Journal journal{job.situation.float32_bytes};
-  MergeLog merge_log{job.situation.float32_bytes};
+  Journal journal{job.planner_input.float32_bytes};
+  MergeLog merge_log{job.planner_input.float32_bytes};
   StateTransfers transfers{run, job, snapshots, merge_log};
   Replayer replay{run, job, journal, snapshots, transfers};
   Joiners joiners{run, job, snapshots, merge_log};

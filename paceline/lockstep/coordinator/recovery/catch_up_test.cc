@@ -15,9 +15,9 @@ TEST_F(CatchUpTest, TheMainWorkerReplaysExactStepsButNoMerges) {
   replication.journal.move_to(id_of(best));
   for (std::uint64_t step = 5; step < 10; ++step)
     replication.journal.append({{.round = step, .step = step}});
-  job.situation.user.merges = true;
+  job.planner_input.user.merges = true;
   EXPECT_FALSE(replication.replay.can_follow(kMain));
-  job.situation.user.merges = false;
+  job.planner_input.user.merges = false;
   ASSERT_TRUE(replication.replay.can_follow(kMain));
   Membership(run, replication).follow(kMain);
   EXPECT_EQ(sent_to<protocol::Assign>(kMain).size(), 3U)

@@ -39,27 +39,28 @@ double relative_distance(const std::vector<float>& sample, const std::vector<flo
   return difference == 0 ? 0 : std::sqrt(difference / std::max(norm, 1e-30));
 }
 
-// Returns the worker whose value is above `least` and far above those of all other workers,
+// Returns the worker whose value is above `min_value` and far above those of all other workers,
 // if there are any.
-std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double least) {
+std::optional<WorkerId> far_above(const std::map<WorkerId, double>& values, double min_value) {
   if (values.size() < 2) return std::nullopt;
   const auto top =
       *std::ranges::max_element(values, {}, [](const auto& entry) { return entry.second; });
   for (const auto& [worker, usual] : values) {
-    if (worker != top.first && top.second <= std::max(least, kFarMore * usual)) return std::nullopt;
+    if (worker != top.first && top.second <= std::max(min_value, kFarMore * usual))
+      return std::nullopt;
   }
   return top.first;
 }
 
 bool have_unequal_norms(const std::map<WorkerId, DriftCheck::Evidence>& workers) {
-  double least = HUGE_VAL;
-  double most = 0;
+  double min_norm = HUGE_VAL;
+  double max_norm = 0;
   for (const auto& [worker, evidence] : workers) {
     if (!std::isnormal(evidence.norm)) continue;
-    least = std::min(least, evidence.norm);
-    most = std::max(most, evidence.norm);
+    min_norm = std::min(min_norm, evidence.norm);
+    max_norm = std::max(max_norm, evidence.norm);
   }
-  return most > kUnequalNorms * least;
+  return max_norm > kUnequalNorms * min_norm;
 }
 
 }  // namespace
@@ -89,17 +90,17 @@ DriftCheck::Comparison DriftCheck::compare(const std::map<WorkerId, Evidence>& w
 
   // The reference is the sample that most others are close to. In a tie the lowest rank wins.
   const std::vector<float>* reference = nullptr;
-  std::size_t most = 0;
+  std::size_t max_close = 0;
   for (const auto& entry : moves) {
     const std::vector<float>& sample = workers.at(entry.first).sample;
     const auto close =
         static_cast<std::size_t>(std::ranges::count_if(moves, [&](const auto& other) {
           return relative_distance(sample, workers.at(other.first).sample) < 1e-3;
         }));
-    if (close <= most) continue;
+    if (close <= max_close) continue;
     reference = &sample;
-    most = close;
-    if (2 * most > moves.size()) break;
+    max_close = close;
+    if (2 * max_close > moves.size()) break;
   }
   if (reference == nullptr) return comparison;
   agreed_ = *reference;

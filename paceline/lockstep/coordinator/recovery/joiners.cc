@@ -9,7 +9,7 @@ namespace {
 constexpr double kShortCopy = 0.1;      // Seconds that are not worth a second barrier.
 constexpr double kShortBacklog = 1.5;   // The same for missed merges.
 constexpr double kShareOfMerges = 0.4;  // of a joiner's link
-constexpr double kLeastBitsBesideCopy = 0.05;
+constexpr double kMinBitsBesideCopy = 0.05;
 
 }  // namespace
 
@@ -21,8 +21,8 @@ bool Joiners::can_join(WorkerId worker, WorkerId source) const {
     return is_far_behind(worker) && (!backlogs_.contains(worker) ||
                                      3 * log_.missed_bytes(worker) < 2 * backlogs_.at(worker));
   }
-  const double copy =
-      to_seconds(snapshots_.cost()) + run_.links.of(worker).seconds(job_.situation.float32_bytes);
+  const double copy = to_seconds(snapshots_.cost()) +
+                      run_.links.of(worker).seconds(job_.planner_input.float32_bytes);
   return !stages_.contains(worker) && copy > std::max(kShortCopy, job_.plan.step_seconds);
 }
 
@@ -108,8 +108,9 @@ void Joiners::leave_room(Plan& plan) const {
                          static_cast<double>(plan.shares.size());
   for (const auto& [worker, stage] : stages_) {
     if (stage == Stage::Done) continue;
-    const double bits = 32 * seconds / run_.links.of(worker).seconds(job_.situation.float32_bytes);
-    plan.encoding.bits = std::min(plan.encoding.bits, std::max(bits, kLeastBitsBesideCopy));
+    const double bits =
+        32 * seconds / run_.links.of(worker).seconds(job_.planner_input.float32_bytes);
+    plan.encoding.bits = std::min(plan.encoding.bits, std::max(bits, kMinBitsBesideCopy));
   }
 }
 

@@ -11,8 +11,8 @@ namespace {
 constexpr double kJournalBytes = 256U << 20U;
 // A replica with Adam's state has the size of three gradients, and travels twice: to the
 // coordinator, and on to the worker. So a replay of up to six means never moves more bytes.
-constexpr double kLeastJournalVectors = 6;
-constexpr double kMostJournalVectors = 1024;
+constexpr double kMinJournalVectors = 6;
+constexpr double kMaxJournalVectors = 1024;
 
 std::size_t room_for(const Journal::Step& step) {
   return std::max<std::size_t>(step.exchanges.size(), 1);
@@ -22,7 +22,7 @@ std::size_t room_for(const Journal::Step& step) {
 
 Journal::Journal(double vector_bytes)
     : capacity_(static_cast<std::size_t>(
-          std::clamp(kJournalBytes / vector_bytes, kLeastJournalVectors, kMostJournalVectors))) {}
+          std::clamp(kJournalBytes / vector_bytes, kMinJournalVectors, kMaxJournalVectors))) {}
 
 void Journal::move_to(ReplicaId replica) {
   if (replica == replicas_.back()) return;

@@ -9,14 +9,13 @@ namespace {
 
 constexpr double kLogOverVector = 0.25;
 constexpr std::size_t kPinnedOverUsual = 4;
-constexpr double kLeastLogBytes = 256U << 10U;
+constexpr double kMinLogBytes = 256U << 10U;
 constexpr std::size_t kEntryBytes = 256;  // without its payload
 
 }  // namespace
 
 MergeLog::MergeLog(double vector_bytes)
-    : capacity_(static_cast<std::size_t>(std::max(kLogOverVector * vector_bytes, kLeastLogBytes))) {
-}
+    : capacity_(static_cast<std::size_t>(std::max(kLogOverVector * vector_bytes, kMinLogBytes))) {}
 
 void MergeLog::clear() {
   entries_.clear();

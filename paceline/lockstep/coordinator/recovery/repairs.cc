@@ -80,7 +80,7 @@ std::optional<protocol::Finding> Repairs::keep_steps_whole() {
       {Difference, "own_gradients",
        "the script changes its gradients after backward(), and the workers' optimizers "
        "have got different ones. Scale the loss instead"});
-  if (job_.situation.user.must_split || job_.plan.shares.empty()) return std::nullopt;
+  if (job_.planner_input.user.must_split || job_.plan.shares.empty()) return std::nullopt;
   const WorkerId first = job_.plan.shares.begin()->first;
   for (const auto& [worker, share] : job_.plan.shares) {
     if (worker != first && run_.roster.find(worker))

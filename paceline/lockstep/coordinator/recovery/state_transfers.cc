@@ -8,7 +8,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr Duration kLeastCopyInterval = std::chrono::seconds(2);
+constexpr Duration kMinCopyInterval = std::chrono::seconds(2);
 constexpr int kIntervalOverSpare = 10;
 
 }  // namespace
@@ -90,7 +90,7 @@ std::optional<WorkerId> StateTransfers::find_keeper() const {
 }
 
 void StateTransfers::renew() {
-  if (!due_) due_ = run_.out.now() + kLeastCopyInterval;
+  if (!due_) due_ = run_.out.now() + kMinCopyInterval;
   if (run_.out.now() < *due_ || job_.plan.shares.empty()) return;
   const WorkerId source = nearest();
   for (const auto& [worker, share] : job_.plan.shares) {
@@ -109,7 +109,7 @@ void StateTransfers::renew() {
   const bool is_cheap = is_remote
                             ? snapshots_.is_cheap(kIntervalOverSpare)
                             : (keeper || job_.plan.shares.size() == 1) && snapshots_.is_cheap();
-  if (is_cheap && snapshots_.age() >= kLeastCopyInterval) return snapshots_.fetch(source);
+  if (is_cheap && snapshots_.age() >= kMinCopyInterval) return snapshots_.fetch(source);
   const std::optional<Replica>& copy = snapshots_.replica();
   const std::uint64_t kept = keeper && spares_.contains(*keeper) ? spares_.at(*keeper) : 0;
   if (keeper && copy && count_of(copy->position.trained) > kept) {

@@ -50,16 +50,18 @@ void AllReduce::route(Round& round, std::span<const Candidate> workers, bool nee
   const std::uint64_t group = groups_.form(members, round.assign.round);
   double seconds = 0;
   for (const WorkerId worker : members)
-    seconds = std::max(seconds, run_.links.of(worker).seconds(2 * job_.situation.float32_bytes));
+    seconds =
+        std::max(seconds, run_.links.of(worker).seconds(2 * job_.planner_input.float32_bytes));
   if (group != 0 && (!groups_.is_forming() || waits_for_group(seconds))) {
     round.assign.route.group = group;
-    round.patience = aggregators_.patience(seconds);
-    if (!groups_.is_proven()) round.patience += Groups::kLongestForming;
-  } else if (const auto slices = workers.size() > 1 ? spread(job_.situation, workers, plan.encoding)
-                                                    : std::nullopt) {
+    round.timeout = aggregators_.timeout(seconds);
+    if (!groups_.is_proven()) round.timeout += Groups::kLongestForming;
+  } else if (const auto slices = workers.size() > 1
+                                     ? spread(job_.planner_input, workers, plan.encoding)
+                                     : std::nullopt) {
     round.assign.slicing = slices->slicing;
     round.assign.route.owners = slices->owners;
-    round.patience = aggregators_.patience(slices->seconds);
+    round.timeout = aggregators_.timeout(slices->seconds);
   }
   round.layout = layout_.sliced(round.assign.slicing).value();
 }
@@ -151,8 +153,8 @@ void AllReduce::tick() {
   groups_.tick();
   for (const Round& round : open_.all) {
     const std::optional<Time>& offered = round.exchange.offered;
-    if (!offered || run_.out.now() - *offered <= round.patience) continue;
-    const std::string why = cat("an exchange has taken more than ", seconds_text(round.patience));
+    if (!offered || run_.out.now() - *offered <= round.timeout) continue;
+    const std::string why = cat("an exchange has taken more than ", seconds_text(round.timeout));
     if (groups_.id() != 0 && round.assign.route.group == groups_.id()) groups_.fail(why);
     for (const NodeId owner : round.assign.route.owners) {
       if (owner != kCoordinator) aggregators_.pause(owner, why);
@@ -261,7 +263,8 @@ std::optional<double> AllReduce::advance(Round& round) {
     const BucketFormat format = round.layout.format(index, round.assign.encoding.compression);
     bytes += size_of(mean) / summands_of(format, mean).size();
   }
-  if (bytes == 0) bytes = static_cast<std::uint64_t>(job_.situation.bytes(round.assign.encoding));
+  if (bytes == 0)
+    bytes = static_cast<std::uint64_t>(job_.planner_input.bytes(round.assign.encoding));
   for (const auto& [worker, vector] : exchange.vectors) {
     if (vector.offer.weight > 0) run_.metrics.count_push(worker, bytes);
   }

@@ -12,7 +12,7 @@ namespace {
 // groups fail in a row, a firewall may block them all, so the pause is longer.
 constexpr Duration kPauseAfterLoss = std::chrono::seconds(1);
 constexpr Duration kPauseIfForbidden = std::chrono::seconds(30);
-constexpr std::uint32_t kMostDoublings = 8;
+constexpr std::uint32_t kMaxGroupDoublings = 8;
 constexpr std::uint64_t kCommitsToForgive = 100;
 
 }  // namespace
@@ -117,7 +117,7 @@ void Groups::fail(const std::string& why) {
   run_.out.log(is_proven() && failures_ < 2 ? Level::Info : Level::Warning,
                cat("the all-reduce over ", group_.backend, " has failed, so the run uses its own ",
                    "links, and tries again in ", seconds_text(pause), "; ", why));
-  failures_ = std::min(failures_ + 1, kMostDoublings);
+  failures_ = std::min(failures_ + 1, kMaxGroupDoublings);
   pauses_until_ = run_.out.now() + pause;
   end(group_.id);
 }

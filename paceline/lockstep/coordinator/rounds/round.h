@@ -54,7 +54,7 @@ struct Round {
   protocol::Assign assign;              // Without parts.
   std::optional<AuditStep> audit = {};  // Replaces the first step.
   Layout layout = {};
-  Duration patience{};  // Time limit of a spread attempt after its last Offer.
+  Duration timeout{};  // Time limit of a spread attempt after its last Offer.
   std::map<WorkerId, Share> shares = {};
   std::uint32_t committed = 0;  // exchanges
   Exchange exchange = {};       // The next exchange.
@@ -69,7 +69,7 @@ struct Round {
 //
 // Invariant: a worker that misses a mean loses all later rounds, because its replica differs.
 struct OpenRounds {
-  static constexpr std::size_t kMost = 4;
+  static constexpr std::size_t kMaxOpen = 4;
 
   // Returns null if the worker's message comes too late.
   Round* find(WorkerId worker, const protocol::ExchangeId& exchange);

@@ -181,7 +181,7 @@ class MergeRules final : public RoundRules {
   // Nobody can replay the steps of a merge for the main script, so the others wait for it.
   std::optional<Wait> wait_in(const Round& round) const override {
     const double bytes =
-        round.count(Round::State::Working) * parts_.job.situation.bytes(round.assign.encoding);
+        round.count(Round::State::Working) * parts_.job.planner_input.bytes(round.assign.encoding);
     Wait wait{.place = {round.assign.round}, .merge_bytes = bytes};
     if (round.audit) wait.audit_seconds = round.audit->seconds;
     for (const auto& [worker, share] : round.shares) {

@@ -48,7 +48,7 @@ void Rounds::begin_at(const protocol::Position& position) {
 }
 
 bool Rounds::has_room() const {
-  return !is_draining_ && !is_empty() && open_.all.size() < OpenRounds::kMost &&
+  return !is_draining_ && !is_empty() && open_.all.size() < OpenRounds::kMaxOpen &&
          open_.all.front().assign.round > aborted_ && rules_->has_room();
 }
 

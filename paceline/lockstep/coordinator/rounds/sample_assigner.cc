@@ -121,17 +121,17 @@ protocol::Range SampleAssigner::backlog_front() const {
 }
 
 // No part crosses the end of a window, and no rest is smaller than the least part.
-void SampleAssigner::add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most) {
-  while (!backlog_.empty() && most > 0) {
+void SampleAssigner::add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t max_count) {
+  while (!backlog_.empty() && max_count > 0) {
     const protocol::Range first = backlog_front();
-    std::uint64_t count = std::min(first.count, most);
+    std::uint64_t count = std::min(first.count, max_count);
     if (count < first.count)
-      count = std::min(count, first.count - std::min(first.count, batch_.least));
+      count = std::min(count, first.count - std::min(first.count, batch_.min_part));
     if (count < first.count) count -= count % batch_.multiple;
-    if (count < std::min(first.count, batch_.least)) return;
+    if (count < std::min(first.count, batch_.min_part)) return;
     share.parts.push_back({step, {first.begin, count}});
     remove(backlog_, {first.begin, count});
-    most -= count;
+    max_count -= count;
   }
 }
 

@@ -30,12 +30,12 @@ class SampleAssigner {
   bool assign_by_cost(Round& round);  // Returns false if the step needs the plan's shares.
   void assign_backlog(Round& round);
   protocol::Range backlog_front() const;
-  void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t most);
+  void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t max_count);
 
   const RunState& run_;
   const Job& job_;
   const std::uint64_t units_ = job_.script.units;
-  const sync::Batching& batch_ = job_.situation.batch;
+  const sync::Batching& batch_ = job_.planner_input.batch;
   std::uint64_t epoch_ = 0;
   std::uint64_t epoch_start_ = 0;  // First step that was assigned in the epoch.
   std::uint64_t closed_ = 0;       // Step of the last sync point.

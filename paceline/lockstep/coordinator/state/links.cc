@@ -8,13 +8,13 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kFirstProbe = 8U << 10U;    // bytes
-constexpr double kLeastProbe = 512U << 10U;  // A link may let a short burst pass at once.
+constexpr double kFirstProbe = 8U << 10U;  // bytes
+constexpr double kMinProbe = 512U << 10U;  // A link may let a short burst pass at once.
 constexpr double kLargestProbe = 8U << 20U;
 constexpr double kLongProbe = 0.2;  // seconds
 constexpr double kQueuedSeconds = 0.025;
 constexpr double kAgreement = 1.5;  // Largest ratio of two rates that confirm each other.
-constexpr Duration kLeastProbePause = std::chrono::seconds(5);
+constexpr Duration kMinProbePause = std::chrono::seconds(5);
 constexpr int kPauseOverProbes = 33;
 constexpr std::uint32_t kMaxProbeDoublings = 3;
 constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
@@ -84,15 +84,16 @@ bool Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t mod
   last.seconds = std::min(last.seconds, seconds);
   last.round_trip = last.is_busy ? of(worker).round_trip : std::min(last.round_trip, seconds);
   const auto bytes = static_cast<double>(last.bytes);
-  const double most = std::clamp(static_cast<double>(model_bytes), kLeastProbe, kLargestProbe);
+  const double max_probe = std::clamp(static_cast<double>(model_bytes), kMinProbe, kLargestProbe);
   const double transfer = std::max(last.seconds - last.round_trip, 1e-9);
   const double before = last.previous_seconds - last.round_trip;
   const double expected = before * bytes / std::max(1.0, static_cast<double>(last.previous_bytes));
   if (last.bytes == 0) {
     const double first = is_known(worker) ? kLongProbe / 6 / of(worker).seconds_per_byte : 0;
-    grow(worker, last, std::clamp(first, kFirstProbe, most / 4));
-  } else if (last.previous_bytes == 0 || (transfer < kLongProbe && 2 * bytes <= most)) {
-    grow(worker, last, std::min(most, bytes * std::clamp(1.2 * kLongProbe / transfer, 2.0, 4.0)));
+    grow(worker, last, std::clamp(first, kFirstProbe, max_probe / 4));
+  } else if (last.previous_bytes == 0 || (transfer < kLongProbe && 2 * bytes <= max_probe)) {
+    grow(worker, last,
+         std::min(max_probe, bytes * std::clamp(1.2 * kLongProbe / transfer, 2.0, 4.0)));
   } else if (!is_repeated && transfer > kAgreement * expected * (before < kLongProbe ? 1 : 2)) {
     probe(worker, last);
   } else {
@@ -121,7 +122,7 @@ bool Links::conclude(WorkerId worker, const Probing& last) {
   known.last = last.is_busy ? known.link : found;
   const Duration pause = kPauseOverProbes * (out_.now() - last.began) * (std::ssize(known_) - 1);
   const int backoff = 1 << std::min(known.reviews++, kMaxProbeDoublings);
-  known.due = out_.now() + std::max(backoff * kLeastProbePause, pause);
+  known.due = out_.now() + std::max(backoff * kMinProbePause, pause);
   return gain > kAgreement || gain < 1 / kAgreement;
 }
 

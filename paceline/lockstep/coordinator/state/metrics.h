@@ -2,7 +2,7 @@
 
 #include "paceline/core/options.h"
 #include "paceline/core/outbox.h"
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 namespace paceline::core::lockstep {
 

@@ -5,8 +5,8 @@
 namespace paceline::core::lockstep {
 namespace {
 
-Situation situation_of(const Options& options, const protocol::Enroll& script,
-                       const protocol::PartRule& rule) {
+PlannerInput planner_input_of(const Options& options, const protocol::Enroll& script,
+                              const protocol::PartRule& rule) {
   const Layout layout(script.tensors);
   const auto first = std::ranges::find(script.tensors, TensorKind::Trained, &Tensor::kind);
   const auto first_size = static_cast<double>(first == script.tensors.end() ? 0 : first->size());
@@ -33,8 +33,8 @@ UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
 }
 
 Job::Job(const protocol::Enroll& first, const RunState& run)
-    : script(first), situation(situation_of(run.options, first, run.progress.rule())) {
-  situation.costs = &costs;
+    : script(first), planner_input(planner_input_of(run.options, first, run.progress.rule())) {
+  planner_input.costs = &costs;
 }
 
 void RunState::move_to(const protocol::Position& position) {

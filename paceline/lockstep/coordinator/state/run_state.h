@@ -85,7 +85,7 @@ struct RunState {
 // What one phase of the script trains, and how. Only the Scheduler changes it.
 struct Job {
   Job(const protocol::Enroll& first, const RunState& run);
-  Job(const Job&) = delete;  // Its situation refers to its costs.
+  Job(const Job&) = delete;  // Its planner input refers to its costs.
 
   // Returns the first step before which the script may end, or 0 if it may end anywhere.
   std::uint64_t next_end(const Loop& loop) const {
@@ -94,11 +94,11 @@ struct Job {
   bool is_at_start(const Progress& progress) const {
     return !progress.has_begun() || progress.step() == script.phase.step;
   }
-  Activity activity() const { return situation.activity; }
+  Activity activity() const { return planner_input.activity; }
   std::uint64_t round_steps() const { return activity() == Activity::Broadcast ? 0 : plan.steps; }
 
   const protocol::Enroll script;
-  Situation situation;
+  PlannerInput planner_input;
   Plan plan;
   TimeBudget budget;
   SampleCosts costs{script.units, script.grain};

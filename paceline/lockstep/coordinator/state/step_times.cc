@@ -11,7 +11,7 @@ namespace {
 constexpr std::uint64_t kStepsOnTrial = 10;
 // The first pause is short, because a worker's first measurement is the most likely one to be
 // wrong.
-constexpr double kLeastPause = 2.5;    // seconds between two trials of a worker
+constexpr double kMinPause = 2.5;      // seconds between two trials of a worker
 constexpr double kMinPauseSteps = 10;  // The planner must see a time before it is forgotten.
 // First pause, relative to the cost of a trial. Dry runs delay nobody, so they may repeat sooner.
 constexpr double kPauseOverTrial = 16;
@@ -157,10 +157,10 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
   for (const auto& [traffic, cost] : trial.overheads) candidate.overheads[traffic] = cost.value();
   // The worker has had only tiny parts, whose time may be mostly fixed. Assume that half of it is.
   // The worker can then get a larger part, which shows its real speed.
-  const bool knows_only_least = candidate.time && trial.steps > 1 && candidate.time->fixed < 1e-9 &&
-                                units >= batch.least && units <= batch.small_part() &&
-                                2 * batch.least <= batch.samples;
-  if (candidate.is_on_trial && knows_only_least) {
+  const bool knows_only_min_part =
+      candidate.time && trial.steps > 1 && candidate.time->fixed < 1e-9 &&
+      units >= batch.min_part && units <= batch.small_part() && 2 * batch.min_part <= batch.samples;
+  if (candidate.is_on_trial && knows_only_min_part) {
     const double half = candidate.time->of(units) / 2;
     candidate.time = {half, half / static_cast<double>(units)};
   } else if (const auto first = of(records_.begin()->first);
@@ -181,19 +181,19 @@ void StepTimes::takes_part(WorkerId member) {
   if (record.trial.steps > 10 * kStepsOnTrial) record.failed_trials = 0;
 }
 
-bool StepTimes::sits_out(WorkerId member, Time now, const Situation& situation, Link link,
+bool StepTimes::sits_out(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
                          double run_step) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
   if (of(member) && record.trial.steps > 0)
     record.trial.steps = kStepsOnTrial;  // Its trial is over.
-  const bool knows_parts = record.last_units <= situation.batch.samples / 4;
-  const std::uint64_t part = knows_parts ? situation.batch.least : record.last_units;
+  const bool knows_parts = record.last_units <= planner_input.batch.samples / 4;
+  const std::uint64_t part = knows_parts ? planner_input.batch.min_part : record.last_units;
   const double step = bound(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
-  const double cost = 3 * step + models * link.seconds(situation.float32_bytes);
+  const double cost = 3 * step + models * link.seconds(planner_input.float32_bytes);
   const double factor = record.last_units > 0 ? kPauseOverTrial : kPauseOverDryRuns;
-  const double pause = std::max({kLeastPause, kMinPauseSteps * run_step, factor * cost}) *
+  const double pause = std::max({kMinPause, kMinPauseSteps * run_step, factor * cost}) *
                        (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};

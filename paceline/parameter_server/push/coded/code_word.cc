@@ -11,9 +11,9 @@
 namespace paceline::core::ps::coded {
 namespace {
 
-class CodeWordMaker final : public PushMaker {
+class CodeWordEncoder final : public GradientEncoder {
  public:
-  CodeWordMaker(const MakerOptions& options, const coding::GradientCode& code)
+  CodeWordEncoder(const EncoderOptions& options, const coding::GradientCode& code)
       : pool_(*options.pool), partitions_(options, code) {}
 
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
@@ -87,9 +87,9 @@ class CodeWordMerger final : public PushMerger {
 
 }  // namespace
 
-std::shared_ptr<PushMaker> make_code_word_maker(const MakerOptions& options,
-                                                const coding::GradientCode& code) {
-  return std::make_shared<CodeWordMaker>(options, code);
+std::shared_ptr<GradientEncoder> make_code_word_maker(const EncoderOptions& options,
+                                                      const coding::GradientCode& code) {
+  return std::make_shared<CodeWordEncoder>(options, code);
 }
 
 std::unique_ptr<PushMerger> make_code_word_merger(const protocol::Configure& configure,

@@ -11,10 +11,10 @@
 namespace paceline::core::ps::coded {
 namespace {
 
-class DecompositionMaker final : public PushMaker {
+class DecompositionEncoder final : public GradientEncoder {
  public:
-  DecompositionMaker(const MakerOptions& options, const coding::GradientCode& code,
-                     std::vector<std::vector<TensorShape>> shards)
+  DecompositionEncoder(const EncoderOptions& options, const coding::GradientCode& code,
+                       std::vector<std::vector<TensorShape>> shards)
       : pool_(*options.pool), partitions_(options, code), shards_(std::move(shards)) {}
 
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
@@ -122,10 +122,10 @@ class DecompositionMerger final : public PushMerger {
 
 }  // namespace
 
-std::shared_ptr<PushMaker> make_decomposition_maker(const MakerOptions& options,
-                                                    const coding::GradientCode& code,
-                                                    std::vector<std::vector<TensorShape>> shards) {
-  return std::make_shared<DecompositionMaker>(options, code, std::move(shards));
+std::shared_ptr<GradientEncoder> make_decomposition_maker(
+    const EncoderOptions& options, const coding::GradientCode& code,
+    std::vector<std::vector<TensorShape>> shards) {
+  return std::make_shared<DecompositionEncoder>(options, code, std::move(shards));
 }
 
 std::unique_ptr<PushMerger> make_decomposition_merger(const protocol::Configure& configure,

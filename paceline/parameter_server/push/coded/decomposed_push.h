@@ -16,9 +16,9 @@ namespace paceline::core::ps::coded {
 // the same bits, even if one of them has missed some steps.
 //
 // `shards` has the tensors of each shard. coding::form_under(code) must be Decomposition.
-std::shared_ptr<PushMaker> make_decomposition_maker(const MakerOptions& options,
-                                                    const coding::GradientCode& code,
-                                                    std::vector<std::vector<TensorShape>> shards);
+std::shared_ptr<GradientEncoder> make_decomposition_maker(
+    const EncoderOptions& options, const coding::GradientCode& code,
+    std::vector<std::vector<TensorShape>> shards);
 std::unique_ptr<PushMerger> make_decomposition_merger(const protocol::Configure& configure,
                                                       std::unique_ptr<coding::GradientCode> code,
                                                       coding::RankTracker tracker);

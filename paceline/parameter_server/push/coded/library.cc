@@ -21,8 +21,8 @@ std::uint64_t first_rank(const coding::LowRankOptions& options, const coding::Gr
   return options.rank ? *options.rank : batch * code.partitions_in_group();
 }
 
-Result<std::shared_ptr<PushMaker>> make_low_rank_maker(const MakerOptions& options,
-                                                       const coding::GradientCode& code) {
+Result<std::shared_ptr<GradientEncoder>> make_low_rank_maker(const EncoderOptions& options,
+                                                             const coding::GradientCode& code) {
   std::vector<std::vector<TensorShape>> shards;
   for (const protocol::Shard& shard : options.shards) {
     shards.push_back(tensors_in(options.tensors, shard.begin, shard.begin + shard.count));
@@ -99,7 +99,7 @@ class Library final : public CodeLibrary {
     return std::make_unique<LibraryCode>(std::move(*code), coding);
   }
 
-  Result<std::shared_ptr<PushMaker>> maker(const MakerOptions& options) const override {
+  Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const override {
     const protocol::Coding& coding = options.coding;
     if (!slot_in(coding, options.worker)) {
       return fail(Code::InvalidArgument, cat("the run's code is of ", coding.workers, " workers"));

@@ -9,7 +9,7 @@
 
 namespace paceline::core::ps::coded {
 
-Partitions::Partitions(const MakerOptions& options, const coding::GradientCode& code)
+Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode& code)
     : pool_(*options.pool),
       shards_(options.shards),
       components_(code.shape().components),

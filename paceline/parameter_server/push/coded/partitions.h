@@ -14,7 +14,7 @@ namespace paceline::core::ps::coded {
 // partition has `batch` samples. At the end of a run the last partitions have fewer, or none.
 class Partitions {
  public:
-  Partitions(const MakerOptions& options, const coding::GradientCode& code);
+  Partitions(const EncoderOptions& options, const coding::GradientCode& code);
 
   // Counts this worker's partitions that have samples. Any thread may call it.
   std::uint32_t with_samples(std::uint64_t count, std::uint64_t batch) const;

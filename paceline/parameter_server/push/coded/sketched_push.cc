@@ -37,10 +37,10 @@ struct SketchedShard {
 
 // ---- the worker's side ----
 
-class SketchMaker final : public PushMaker {
+class SketchEncoder final : public GradientEncoder {
  public:
-  SketchMaker(const MakerOptions& options, const coding::GradientCode& code,
-              std::vector<SketchedShard> shards)
+  SketchEncoder(const EncoderOptions& options, const coding::GradientCode& code,
+                std::vector<SketchedShard> shards)
       : pool_(*options.pool), partitions_(options, code), shards_(std::move(shards)) {}
 
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
@@ -224,12 +224,12 @@ class SketchMerger final : public PushMerger {
 
 }  // namespace
 
-std::shared_ptr<PushMaker> make_sketch_maker(const MakerOptions& options,
-                                             const coding::GradientCode& code,
-                                             const std::vector<std::vector<TensorShape>>& shards) {
+std::shared_ptr<GradientEncoder> make_sketch_maker(
+    const EncoderOptions& options, const coding::GradientCode& code,
+    const std::vector<std::vector<TensorShape>>& shards) {
   std::vector<SketchedShard> sketched;
   for (const std::vector<TensorShape>& tensors : shards) sketched.push_back({tensors});
-  return std::make_shared<SketchMaker>(options, code, std::move(sketched));
+  return std::make_shared<SketchEncoder>(options, code, std::move(sketched));
 }
 
 std::unique_ptr<PushMerger> make_sketch_merger(const protocol::Configure& configure,

@@ -15,9 +15,9 @@ namespace paceline::core::ps::coded {
 // has the sum. So the superstep stays open meanwhile, and a worker that comes back can answer too.
 //
 // `shards` has the tensors of each shard.
-std::shared_ptr<PushMaker> make_sketch_maker(const MakerOptions& options,
-                                             const coding::GradientCode& code,
-                                             const std::vector<std::vector<TensorShape>>& shards);
+std::shared_ptr<GradientEncoder> make_sketch_maker(
+    const EncoderOptions& options, const coding::GradientCode& code,
+    const std::vector<std::vector<TensorShape>>& shards);
 std::unique_ptr<PushMerger> make_sketch_merger(const protocol::Configure& configure,
                                                std::unique_ptr<coding::GradientCode> code,
                                                coding::RankTracker tracker);

@@ -50,12 +50,12 @@ class SketchedPushTest : public ::testing::Test {
     step(from(worker_node({0}), protocol::Initialise{}, payload_of(std::vector<float>(323))));
     const auto begun = decide({.recipients = {{worker_node({0}), 1, 0}, {worker_node({1}), 2, 0}}});
     for (std::uint32_t w = 0; w < 2; ++w) {
-      makers_.push_back(*library().maker({.worker = {w},
+      encoders_.push_back(*library().encoder({.worker = {w},
 
-                                          .shards = {{0, "s", 0, 323}},
-                                          .tensors = source_.tensors(),
-                                          .coding = kCoding,
-                                          .pool = &pool_}));
+                                              .shards = {{0, "s", 0, 323}},
+                                              .tensors = source_.tensors(),
+                                              .coding = kCoding,
+                                              .pool = &pool_}));
       computed_.push_back(compute(w, sent<protocol::Parameters>(begun).at(w)));
     }
   }
@@ -63,7 +63,7 @@ class SketchedPushTest : public ::testing::Test {
     const Compute compute{.count = 2,
                           .parameters = {payload_of(std::vector<float>(323))},
                           .heads = {head},
-                          .maker = makers_[worker]};
+                          .encoder = encoders_[worker]};
     return carry_out(compute, trainer_, std::atomic<bool>(false));
   }
   Outputs step(const Input& input) {
@@ -82,7 +82,7 @@ class SketchedPushTest : public ::testing::Test {
                      part.payload));
   }
   Outputs extend(const protocol::Extend& asked) {
-    const auto more = carry_out(ComputeMore{0, asked, makers_[asked.push.worker.value]});
+    const auto more = carry_out(ComputeMore{0, asked, encoders_[asked.push.worker.value]});
     EXPECT_EQ(more.error, "");
     return step(from(worker_node(asked.push.worker), more.answer, more.payload));
   }
@@ -102,7 +102,7 @@ class SketchedPushTest : public ::testing::Test {
   Time now_{};
   RandomSource source_;
   ModelTrainer trainer_{source_, 10};
-  std::vector<std::shared_ptr<PushMaker>> makers_;
+  std::vector<std::shared_ptr<GradientEncoder>> encoders_;
   std::vector<GradientComputed> computed_;
 };
 
@@ -172,7 +172,7 @@ TEST_F(SketchedPushTest, AsksAgainThoseWhoDoNotAnswerAndGivesUpOnceNobodyCompute
 TEST_F(SketchedPushTest, WhatWasComputedAtAnotherVersionIsNoAnswer) {
   protocol::Extend asked = open().at(1);
   asked.version = 9;
-  const auto more = carry_out(ComputeMore{0, asked, makers_[1]});
+  const auto more = carry_out(ComputeMore{0, asked, encoders_[1]});
   EXPECT_EQ(more.payload, nullptr);
   EXPECT_EQ(more.error, "");
 }

@@ -1,4 +1,4 @@
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 #include <algorithm>
 #include <numeric>
@@ -13,7 +13,7 @@ namespace {
 // gateways, so it says little about NCCL or Gloo. The guess is optimistic, so that the run tries
 // them.
 constexpr double kFirstCollectiveRatio = 0.1;
-constexpr double kLeastCorrection = 0.1;
+constexpr double kMinCorrection = 0.1;
 constexpr double kBucketBytes = 4U << 20U;  // A script sends its gradient in such buckets.
 
 void remember(std::vector<double>& recent, double ratio) {
@@ -29,72 +29,71 @@ double median_or(std::vector<double> recent, double guess) {
 }  // namespace
 
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule) {
-  const std::uint64_t least = std::min(std::max(script.least, rule.min_part), script.units);
-  const bool keeps_micro_batches = least == script.grain && script.units % script.grain == 0;
+  const std::uint64_t min_part = std::min(std::max(script.min_part, rule.min_part), script.units);
+  const bool keeps_micro_batches = min_part == script.grain && script.units % script.grain == 0;
   std::uint64_t multiple = script.units % rule.multiple == 0 ? rule.multiple : script.units;
   if (keeps_micro_batches) multiple = std::lcm(multiple, script.grain);
-  return {script.units, (least + multiple - 1) / multiple * multiple, script.grain, multiple,
+  return {script.units, (min_part + multiple - 1) / multiple * multiple, script.grain, multiple,
           script.checked_batch > 1};
 }
 
 // `seconds` is the wait of the worker that came last. If that is a slow local worker, the remote
 // messages have arrived before it, and the wait says nothing about their links. So a short merge
 // lowers the correction only a little.
-void Corrections::observe(const Situation& situation, std::span<const Candidate> workers,
+void Corrections::observe(const PlannerInput& input, std::span<const Candidate> workers,
                           protocol::Mode mode, Encoding encoding, double seconds) {
-  constexpr double kLeastSlowdown = 3;
+  constexpr double kMinSlowdown = 3;
   constexpr double kBusyHost = 0.05;  // Seconds that say nothing about a link.
   const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
-  const double expected = exchange_seconds(situation, workers, encoding);
+  const double expected = exchange_seconds(input, workers, encoding);
   double ratio = seconds / expected;
   const bool is_short = ratio < 0.4 && compression::is_lossy(encoding.compression);
   short_exchanges_ = is_short ? short_exchanges_ + 1 : 0;
   if (!merges(mode)) {
-    remember(gradients_[is_remote], is_remote ? std::max(ratio, kLeastCorrection) : ratio);
+    remember(gradients_[is_remote], is_remote ? std::max(ratio, kMinCorrection) : ratio);
   } else if (is_remote) {
     merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
   }
   const double usual = merges(mode) ? merges_ : gradient_ratio(is_remote);
-  slowdown_ = is_remote && usual > kLeastSlowdown && seconds > kBusyHost ? usual : 1;
+  slowdown_ = is_remote && usual > kMinSlowdown && seconds > kBusyHost ? usual : 1;
 }
 
-void Corrections::observe_collective(const Situation& situation, std::span<const Candidate> workers,
+void Corrections::observe_collective(const PlannerInput& input, std::span<const Candidate> workers,
                                      double seconds) {
-  remember(collectives_, seconds / exchange_seconds(situation, workers, situation.lossless()));
+  remember(collectives_, seconds / exchange_seconds(input, workers, input.lossless()));
 }
 
 double Corrections::gradient_ratio(bool is_remote) const {
   return median_or(gradients_[is_remote], 1);
 }
 
-double Corrections::gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+double Corrections::gradient_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                      double backward) const {
-  if (situation.backend(workers).empty()) return own_link_seconds(situation, workers, backward);
+  if (input.backend(workers).empty()) return own_link_seconds(input, workers, backward);
   return median_or(collectives_, kFirstCollectiveRatio) *
-         exchange_seconds(situation, workers, situation.lossless());
+         exchange_seconds(input, workers, input.lossless());
 }
 
-double Corrections::own_link_seconds(const Situation& situation, std::span<const Candidate> workers,
+double Corrections::own_link_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                      double backward) const {
-  const double expected = exchange_seconds(situation, workers, situation.lossless());
+  const double expected = exchange_seconds(input, workers, input.lossless());
   // Within one host, the exchange uses the cores that train, so it cannot overlap the backward
   // pass.
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return gradient_ratio(false) * expected;
-  const double last_bucket =
-      std::max(situation.first_share, kBucketBytes / situation.float32_bytes);
+  const double last_bucket = std::max(input.first_share, kBucketBytes / input.float32_bytes);
   const double hidden =
-      std::min(backward / expected, 1 - std::clamp(last_bucket, kLeastCorrection, 1.0));
+      std::min(backward / expected, 1 - std::clamp(last_bucket, kMinCorrection, 1.0));
   return median_or(gradients_[1], 1 - hidden) * expected;
 }
 
-double Corrections::merge_seconds(const Situation& situation, std::span<const Candidate> workers,
+double Corrections::merge_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                   Encoding encoding) const {
-  const double expected = exchange_seconds(situation, workers, encoding);
+  const double expected = exchange_seconds(input, workers, encoding);
   if (std::ranges::none_of(workers, &Candidate::is_remote)) return expected;
   return (slowdown_ > 1 ? slowdown_ : merges_) * expected;
 }
 
-std::string Situation::backend(std::span<const Candidate> workers) const {
+std::string PlannerInput::backend(std::span<const Candidate> workers) const {
   std::vector<WorkerId> members;
   for (const Candidate& worker : workers) members.push_back(worker.id);
   return backends.of(members);
@@ -102,7 +101,7 @@ std::string Situation::backend(std::span<const Candidate> workers) const {
 
 // Small parts say little about a whole batch. So the worker with the largest parts gives the time
 // of a whole batch, and the others are compared with it on parts that they have really had.
-std::optional<double> seconds_alone(const Situation& situation,
+std::optional<double> seconds_alone(const PlannerInput& input,
                                     std::span<const Candidate> candidates) {
   const auto reference = std::ranges::max_element(candidates, {}, [](const Candidate& worker) {
     return std::pair(worker.time.has_value(), worker.largest_part);
@@ -110,15 +109,14 @@ std::optional<double> seconds_alone(const Situation& situation,
   if (reference == candidates.end() || !reference->time) return std::nullopt;
   double ratio = 1;
   for (const Candidate& worker : candidates) {
-    const std::uint64_t part =
-        worker.largest_part > 0 ? worker.largest_part : situation.batch.samples;
+    const std::uint64_t part = worker.largest_part > 0 ? worker.largest_part : input.batch.samples;
     if (worker.time) ratio = std::min(ratio, worker.time->of(part) / reference->time->of(part));
   }
-  return ratio * reference->time->of(situation.batch.samples);
+  return ratio * reference->time->of(input.batch.samples);
 }
 
 // Large buffers are mostly constant, so a merge sends little of them.
-double Situation::bytes(Encoding encoding) const {
+double PlannerInput::bytes(Encoding encoding) const {
   constexpr double kRoundBytes = 400;  // The other messages of a round, with their headers.
   const double trained = float32_bytes - lossless_bytes;
   if (encoding.compression == Compression::Sparse)
@@ -127,21 +125,21 @@ double Situation::bytes(Encoding encoding) const {
   return trained * (1 - halved / 2) + lossless_bytes;
 }
 
-Encoding Situation::lossless() const {
+Encoding PlannerInput::lossless() const {
   const bool is_short = bf16_share > 0 && user.compression != Compression::Float32;
   return {is_short ? Compression::BFloat16 : Compression::Float32};
 }
 
 // Without aggregators all bytes pass the coordinator's link, up and down at the same time.
-double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+double exchange_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                         Encoding encoding) {
-  if (const auto found = spread(situation, workers, encoding)) return found->seconds;
+  if (const auto found = spread(input, workers, encoding)) return found->seconds;
   Link all{0, 0};
   for (const Candidate& worker : workers) {
     all.round_trip = std::max(all.round_trip, worker.link.round_trip);
     all.seconds_per_byte += worker.link.seconds_per_byte;
   }
-  return all.seconds(situation.bytes(encoding) * (1 + 1 / situation.buckets));
+  return all.seconds(input.bytes(encoding) * (1 + 1 / input.buckets));
 }
 
 }  // namespace paceline::core::lockstep

@@ -1,11 +1,11 @@
-#include "paceline/lockstep/coordinator/planning/speedometer.h"
+#include "paceline/lockstep/coordinator/planning/speedup_estimator.h"
 
 #include <gtest/gtest.h>
 
 #include "paceline/lockstep/coordinator/rounds/round_rules.h"
 #include "paceline/lockstep/worker/stopwatch.h"
 
-namespace paceline::core::lockstep::speedometer_test {
+namespace paceline::core::lockstep::speedup_estimator_test {
 
 using std::chrono::seconds;
 
@@ -17,19 +17,19 @@ double speedup_after(const std::optional<RunStats>& inherited) {
   Outbox out;
   Metrics metrics(history, out);
   Progress progress(metrics, history);
-  Speedometer speedometer(progress, metrics);
+  SpeedupEstimator speedup_estimator(progress, metrics);
   progress.set_units(1);
   progress.move_to({.trained = {{0, 30}}}, seconds(40));
-  speedometer.begin(seconds(40));
+  speedup_estimator.begin(seconds(40));
   progress.begin(seconds(40));
   progress.move_to({.trained = {{0, 60}}}, seconds(70));
   const Candidate workers[] = {{.time = sync::StepTime{0, 1}}};
-  speedometer.take({0}, {0}, {}, {.alone = {1, kSecond}}, seconds(70));
-  speedometer.update({.batch = {.samples = 1}}, workers, {});
+  speedup_estimator.take({0}, {0}, {}, {.alone = {1, kSecond}}, seconds(70));
+  speedup_estimator.update({.batch = {.samples = 1}}, workers, {});
   return metrics.stats().lockstep->speedup.value();
 }
 
-TEST(Speedometer, ANewLeaderCountsNoBatchWithoutItsTime) {
+TEST(SpeedupEstimator, ANewLeaderCountsNoBatchWithoutItsTime) {
   EXPECT_NEAR(speedup_after(std::nullopt), 1, 1e-3);
   EXPECT_NEAR(speedup_after(RunStats{.now = seconds(10), .lockstep = LockstepStats{}}), 1, 1e-3);
   const LockstepStats twice_as_fast{.times = {.steps = 10, .alone = 5}};
@@ -43,13 +43,13 @@ struct TimedRun : ::testing::Test {
     progress.set_units(8);
     stopwatch.end_lap(now, 0, seconds(2));
     report();
-    speedometer.begin(now);
+    speedup_estimator.begin(now);
     progress.begin(now);
   }
 
   void report(bool has_ended = false) {
     const protocol::Report next{.has_ended = has_ended, .alone = stopwatch.times(now)};
-    speedometer.take({0}, {0}, std::exchange(reported, next), next, now);
+    speedup_estimator.take({0}, {0}, std::exchange(reported, next), next, now);
   }
 
   void train(std::uint64_t units, double own_seconds, int count = 1) {
@@ -61,7 +61,7 @@ struct TimedRun : ::testing::Test {
       report();
       progress.move_to({.trained = {{0, 8 * ++step}}}, now);
       const Activity activity = units == 4 ? Activity::Train : Activity::Trial;
-      speedometer.update({.batch = {.samples = 8}, .activity = activity}, workers, {});
+      speedup_estimator.update({.batch = {.samples = 8}, .activity = activity}, workers, {});
     }
   }
 
@@ -72,7 +72,7 @@ struct TimedRun : ::testing::Test {
   const RunStats& stats = metrics.stats();
   const RunTimes& times = stats.lockstep->times;
   Progress progress{metrics, {}};
-  Speedometer speedometer{progress, metrics};
+  SpeedupEstimator speedup_estimator{progress, metrics};
   Stopwatch stopwatch{{.units = 8}};
   std::optional<protocol::Report> reported;
   std::vector<Candidate> workers{{.id = {0}, .time = {{0, 0.1}}, .largest_part = 4},
@@ -132,7 +132,7 @@ TEST_F(TimedRun, TheClaimIsAtMostTheSumOfTheSpeeds) {
   EXPECT_NEAR(stats.lockstep->speedup.value(), 1.5, 1e-6);
 }
 
-TEST(Speedometer, ThePlannerTakesTheTimedWholeStep) {
+TEST(SpeedupEstimator, ThePlannerTakesTheTimedWholeStep) {
   StepTimes times;
   times.enroll({0});
   const auto alone_after_halves = [&] {
@@ -145,4 +145,4 @@ TEST(Speedometer, ThePlannerTakesTheTimedWholeStep) {
   EXPECT_NEAR(alone_after_halves(), 1.2, 1e-6);
 }
 
-}  // namespace paceline::core::lockstep::speedometer_test
+}  // namespace paceline::core::lockstep::speedup_estimator_test

@@ -1,4 +1,4 @@
-#include "paceline/report/history/occupations.h"
+#include "paceline/report/history/worker_states.h"
 
 #include <algorithm>
 #include <cmath>
@@ -7,22 +7,22 @@
 namespace paceline::report {
 namespace {
 
-using ByOccupation = std::array<double, kOccupations>;
+using ByWorkerState = std::array<double, kWorkerStates>;
 
-double sum_of(const ByOccupation& parts) {
+double sum_of(const ByWorkerState& parts) {
   return std::accumulate(parts.begin(), parts.end(), 0.0);
 }
 
-std::optional<double> number_up_to(const Json& json, double most) {
+std::optional<double> number_up_to(const Json& json, double max_value) {
   const auto value = as_number(json);
-  return value && *value >= 0 && *value <= most ? value : std::nullopt;
+  return value && *value >= 0 && *value <= max_value ? value : std::nullopt;
 }
 
-std::optional<ByOccupation> occupation_totals(const Json& worker) {
+std::optional<ByWorkerState> worker_state_totals(const Json& worker) {
   const Json& seconds = field(worker, "seconds");
-  ByOccupation totals;
-  for (std::size_t i = 0; i < kOccupations; ++i) {
-    const auto total = number_up_to(field(seconds, kOccupationNames[i]), kMaxSeconds);
+  ByWorkerState totals;
+  for (std::size_t i = 0; i < kWorkerStates; ++i) {
+    const auto total = number_up_to(field(seconds, kWorkerStateNames[i]), kMaxSeconds);
     if (!total) return {};
     totals[i] = *total;
   }
@@ -30,13 +30,13 @@ std::optional<ByOccupation> occupation_totals(const Json& worker) {
 }
 
 // Rounds the running sum, so that the percents add up to 100.
-Json percents_of(const ByOccupation& seconds) {
+Json percents_of(const ByWorkerState& seconds) {
   const double all = sum_of(seconds);
   if (all < 1e-6) return nullptr;
-  Json::array_t percents(kOccupations);
+  Json::array_t percents(kWorkerStates);
   double sum = 0;
   long before = 0;
-  for (std::size_t i = 0; i < kOccupations; ++i) {
+  for (std::size_t i = 0; i < kWorkerStates; ++i) {
     sum += seconds[i];
     const long until = std::lround(100 * sum / all);
     percents[i] = until - before;
@@ -58,7 +58,7 @@ void RecentSpans::add(Span span) {
   std::deque<Span>& lane = lanes_[span.worker];
   span.begin = std::max(round_seconds(span.begin), lane.empty() ? 0 : lane.back().end);
   span.end = round_seconds(span.end);
-  if (!lane.empty() && lane.back().occupation != span.occupation) is_closed_.set(span.worker);
+  if (!lane.empty() && lane.back().state != span.state) is_closed_.set(span.worker);
   if (span.end <= std::max(span.begin, dropped_until_)) return;
   if (!lane.empty() && !is_closed_[span.worker] && lane.back().end == span.begin) {
     lane.back().end = span.end;
@@ -107,8 +107,8 @@ void RecentSpans::write(Json& timeline, std::optional<double> since) const {
   for (const auto& lane : lanes_) {
     for (auto span = std::ranges::upper_bound(lane, after, {}, &Span::end); span != lane.end();
          ++span) {
-      spans.push_back(Json::array_t{span->worker, static_cast<unsigned>(span->occupation),
-                                    span->begin, span->end});
+      spans.push_back(
+          Json::array_t{span->worker, static_cast<unsigned>(span->state), span->begin, span->end});
     }
   }
   Json left_out = Json::array();
@@ -127,13 +127,13 @@ RecentSpans RecentSpans::from_json(const Json& timeline, double now) {
   for (const Json& span : list(timeline, "spans")) {
     if (!span.is_array() || span.size() != 4) continue;
     const auto lane = lane_of(span[0]);
-    const auto occupation = number_up_to(span[1], kOccupations - 1);
+    const auto state = number_up_to(span[1], kWorkerStates - 1);
     const auto begin = number_up_to(span[2], now);
     const auto end = number_up_to(span[3], now);
-    if (!lane || !occupation || !begin || !end) continue;
+    if (!lane || !state || !begin || !end) continue;
     recent.is_closed_.set(*lane);
     recent.add({static_cast<std::uint32_t>(*lane),
-                static_cast<Occupation>(static_cast<int>(*occupation)), *begin, *end});
+                static_cast<WorkerState>(static_cast<int>(*state)), *begin, *end});
   }
   for (const Json& barrier : list(timeline, "barriers")) {
     if (const auto at = number_up_to(barrier, now)) recent.add_barrier(*at);
@@ -150,7 +150,7 @@ void Overview::advance(double now) {
     for (Lane& lane : lanes_) {
       std::vector<Seconds> wider((lane.buckets.size() + 1) / 2);
       for (std::size_t i = 0; i < lane.buckets.size(); ++i) {
-        for (std::size_t k = 0; k < kOccupations; ++k) wider[i / 2][k] += lane.buckets[i][k];
+        for (std::size_t k = 0; k < kWorkerStates; ++k) wider[i / 2][k] += lane.buckets[i][k];
       }
       lane.buckets = std::move(wider);
     }
@@ -160,7 +160,7 @@ void Overview::advance(double now) {
 void Overview::spread(Lane& lane, const Seconds& totals) const {
   const bool has_fallen = sum_of(totals) < sum_of(lane.totals);
   Seconds grown;
-  for (std::size_t k = 0; k < kOccupations; ++k)
+  for (std::size_t k = 0; k < kWorkerStates; ++k)
     grown[k] = std::max(0.0, totals[k] - (has_fallen ? 0 : lane.totals[k]));
   const double all = sum_of(grown);
   if (all <= 0) return;
@@ -171,7 +171,7 @@ void Overview::spread(Lane& lane, const Seconds& totals) const {
   for (auto i = static_cast<std::size_t>(begin / width_); i < end; ++i) {
     const double left = static_cast<double>(i) * width_;
     const double covered = std::min(now_, left + width_) - std::max(begin, left);
-    for (std::size_t k = 0; k < kOccupations; ++k) lane.buckets[i][k] += grown[k] / all * covered;
+    for (std::size_t k = 0; k < kWorkerStates; ++k) lane.buckets[i][k] += grown[k] / all * covered;
   }
 }
 
@@ -179,7 +179,7 @@ void Overview::add(const Json& status, double now, double from) {
   advance(now);
   for (const Json& worker : list(status, "workers")) {
     const auto rank = lane_of(field(worker, "rank"));
-    const auto totals = occupation_totals(worker);
+    const auto totals = worker_state_totals(worker);
     if (!rank || !totals) continue;
     if (*rank >= lanes_.size()) lanes_.resize(*rank + 1);
     Lane& lane = lanes_[*rank];
@@ -215,10 +215,10 @@ Overview Overview::from_json(const Json& json, const Json& status, double now) {
     buckets.resize(std::min(count, lanes[rank].size()));
     for (std::size_t i = 0; i < buckets.size(); ++i) {
       const Json& percents = lanes[rank][i];
-      if (!percents.is_array() || percents.size() != kOccupations) continue;
+      if (!percents.is_array() || percents.size() != kWorkerStates) continue;
       const double width =
           std::min(overview.width_, now - static_cast<double>(i) * overview.width_);
-      for (std::size_t k = 0; k < kOccupations; ++k)
+      for (std::size_t k = 0; k < kWorkerStates; ++k)
         buckets[i][k] = number_up_to(percents[k], 100).value_or(0) / 100 * width;
     }
   }

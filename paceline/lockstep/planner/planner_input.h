@@ -50,24 +50,24 @@ struct Candidate {
   }
 };
 
-struct Situation;
+struct PlannerInput;
 class SampleCosts;
 
 // Remembers how much longer real exchanges took than their links suggest. Gradients overlap with
 // the backward pass, and a busy host is slower than a probe.
 class Corrections {
  public:
-  void observe(const Situation& situation, std::span<const Candidate> workers, protocol::Mode mode,
+  void observe(const PlannerInput& input, std::span<const Candidate> workers, protocol::Mode mode,
                Encoding encoding, double seconds);
-  void observe_collective(const Situation& situation, std::span<const Candidate> workers,
+  void observe_collective(const PlannerInput& input, std::span<const Candidate> workers,
                           double seconds);
   // Returns the wait after a backward pass that takes `backward` seconds.
-  double gradient_seconds(const Situation& situation, std::span<const Candidate> workers,
+  double gradient_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                           double backward = 0) const;
   // The same over Paceline's own links, even if the workers may have a group.
-  double own_link_seconds(const Situation& situation, std::span<const Candidate> workers,
+  double own_link_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                           double backward = 0) const;
-  double merge_seconds(const Situation& situation, std::span<const Candidate> workers,
+  double merge_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                        Encoding encoding) const;
   // Returns 1, unless the last exchanges took so long that the links must have changed.
   double slowdown() const { return slowdown_; }
@@ -106,7 +106,7 @@ struct UserChoices {
   bool wants_all_workers() const { return participation() != Participation::Useful; }
 };
 
-struct Situation {
+struct PlannerInput {
   sync::Batching batch;
   double float32_bytes = 0;   // Size of an exchange without compression.
   double lossless_bytes = 0;  // Size of the buffers in it.
@@ -130,18 +130,18 @@ struct Situation {
 
   double bytes(Encoding encoding) const;  // of an exchange
   Encoding lossless() const;              // The smallest such encoding of the gradients.
-  bool is_indivisible() const { return batch.samples < 2 * batch.least; }
+  bool is_indivisible() const { return batch.samples < 2 * batch.min_part; }
 };
 
 // Returns the parts that both the script and the rule allow.
 sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartRule& rule);
 
 // Returns the seconds of a whole batch on the fastest candidate, or null if nobody is measured.
-std::optional<double> seconds_alone(const Situation& situation,
+std::optional<double> seconds_alone(const PlannerInput& input,
                                     std::span<const Candidate> candidates);
 
 // Returns the seconds of one exchange as the links suggest them, without the correction.
-double exchange_seconds(const Situation& situation, std::span<const Candidate> workers,
+double exchange_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                         Encoding encoding);
 
 }  // namespace paceline::core::lockstep

@@ -1,26 +1,26 @@
-#include "paceline/lockstep/planner/situation.h"
+#include "paceline/lockstep/planner/planner_input.h"
 
 #include <gtest/gtest.h>
 
-namespace paceline::core::lockstep::situation_test {
+namespace paceline::core::lockstep::planner_input_test {
 
 TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
-  const Situation situation{};
+  const PlannerInput input{};
   const Candidate workers[] = {{.link = {1, 0}, .is_remote = true}};
   Corrections corrections;
   for (const double seconds : {2, 100, 3})
-    corrections.observe(situation, workers, protocol::Mode::Exact, {}, seconds);
-  corrections.observe(situation, workers, protocol::Mode::Local, {}, 2);
-  EXPECT_DOUBLE_EQ(corrections.merge_seconds(situation, workers, {}), 1.2);
-  corrections.observe(situation, workers, protocol::Mode::Local, {}, 0);
-  EXPECT_DOUBLE_EQ(corrections.merge_seconds(situation, workers, {}), 1.2 * 0.98);
-  EXPECT_DOUBLE_EQ(corrections.gradient_seconds(situation, workers), 3);
+    corrections.observe(input, workers, protocol::Mode::Exact, {}, seconds);
+  corrections.observe(input, workers, protocol::Mode::Local, {}, 2);
+  EXPECT_DOUBLE_EQ(corrections.merge_seconds(input, workers, {}), 1.2);
+  corrections.observe(input, workers, protocol::Mode::Local, {}, 0);
+  EXPECT_DOUBLE_EQ(corrections.merge_seconds(input, workers, {}), 1.2 * 0.98);
+  EXPECT_DOUBLE_EQ(corrections.gradient_seconds(input, workers), 3);
 }
 
 TEST(Batching, AMeasuredMinimumRaisesTheSmallestPartAndKeepsOtherSizes) {
   protocol::Enroll script;
   script.units = 32;
-  script.least = 2;
+  script.min_part = 2;
   EXPECT_TRUE(batching_of(script, {}).allows(5));
   EXPECT_FALSE(batching_of(script, {.min_part = 8}).allows(5));
   EXPECT_TRUE(batching_of(script, {.min_part = 8}).allows(11));
@@ -28,4 +28,4 @@ TEST(Batching, AMeasuredMinimumRaisesTheSmallestPartAndKeepsOtherSizes) {
   EXPECT_FALSE(batching_of(script, {.min_part = 8}).allows(11));
 }
 
-}  // namespace paceline::core::lockstep::situation_test
+}  // namespace paceline::core::lockstep::planner_input_test

@@ -1,4 +1,4 @@
-#include "paceline/lockstep/coordinator/planning/speedometer.h"
+#include "paceline/lockstep/coordinator/planning/speedup_estimator.h"
 
 #include <algorithm>
 #include <cmath>
@@ -16,7 +16,7 @@ double reported_seconds(std::uint64_t nanoseconds) { return to_seconds(duration_
 }  // namespace
 
 // Inherited totals are some seconds old. The fastest worker of the steps since may be lost now.
-void Speedometer::begin(Time now) {
+void SpeedupEstimator::begin(Time now) {
   if (batches() == 0 && progress_.started() == Time{}) {
     earlier_.joining = to_seconds(now - asked_.value_or(now));
     metrics_.set_times(earlier_, std::nullopt);
@@ -27,9 +27,9 @@ void Speedometer::begin(Time now) {
   }
 }
 
-void Speedometer::take(WorkerId worker, WorkerId main,
-                       const std::optional<protocol::Report>& before,
-                       const protocol::Report& report, Time now) {
+void SpeedupEstimator::take(WorkerId worker, WorkerId main,
+                            const std::optional<protocol::Report>& before,
+                            const protocol::Report& report, Time now) {
   using Times = protocol::Report::ScriptTimes;
   const Times& times = report.alone;
   // An earlier link or coordinator has counted the totals of a worker that has had rounds.
@@ -54,13 +54,13 @@ void Speedometer::take(WorkerId worker, WorkerId main,
   if (report.has_ended) publish();
 }
 
-void Speedometer::update(const Situation& situation, std::span<const Candidate> workers,
-                         const ClosedRound& closed) {
-  const bool is_typical = rules_of(situation.activity).is_typical;
+void SpeedupEstimator::update(const PlannerInput& planner_input, std::span<const Candidate> workers,
+                              const ClosedRound& closed) {
+  const bool is_typical = rules_of(planner_input.activity).is_typical;
   if (const double kept = std::max(steps(), 0.0); kept < settled_.steps)  // The run has gone back.
     settled_ = {kept, settled_.seconds * kept / settled_.steps};
-  compare_speeds(situation.batch.samples, workers);
-  choose_whole(situation.batch.samples, workers);
+  compare_speeds(planner_input.batch.samples, workers);
+  choose_whole(planner_input.batch.samples, workers);
   const auto trainers =
       std::ranges::count_if(closed.parts, [](const auto& part) { return part.second > 0; });
   if (!start_ && (trainers > 1 || is_typical)) {
@@ -73,14 +73,14 @@ void Speedometer::update(const Situation& situation, std::span<const Candidate> 
   }
   extra_cost_ += closed.extra_cost;
   publish();
-  if (!is_typical || !seconds_alone(situation, workers)) return;
+  if (!is_typical || !seconds_alone(planner_input, workers)) return;
   sums_ = sums();
   for (auto& [worker, script] : scripts_) script.new_side = 0;
 }
 
 // Compares the workers' times for parts of the same size. Their real parts differ in size, so the
 // fixed time of a step would make equal workers look unequal.
-void Speedometer::compare_speeds(std::uint64_t units, std::span<const Candidate> workers) {
+void SpeedupEstimator::compare_speeds(std::uint64_t units, std::span<const Candidate> workers) {
   const auto time_of = [&](const Candidate& worker) {
     return worker.time ? worker.time->of((units - 1) / workers.size() + 1) : HUGE_VAL;
   };
@@ -97,7 +97,7 @@ void Speedometer::compare_speeds(std::uint64_t units, std::span<const Candidate>
 }
 
 // The first few whole steps also count for all earlier steps.
-void Speedometer::choose_whole(std::uint64_t units, std::span<const Candidate> workers) {
+void SpeedupEstimator::choose_whole(std::uint64_t units, std::span<const Candidate> workers) {
   constexpr std::uint64_t kEnoughWholeSteps = 5;
   constexpr double kClearlyFaster = 0.9;
   if (timed_ && (scripts_[*timed_].whole_steps > kEnoughWholeSteps ||
@@ -120,13 +120,13 @@ void Speedometer::choose_whole(std::uint64_t units, std::span<const Candidate> w
   if (whole < HUGE_VAL) whole_ = parts < kClearlyFaster * whole ? parts : whole;
 }
 
-double Speedometer::steps() const {
+double SpeedupEstimator::steps() const {
   return static_cast<double>(batches()) - static_cast<double>(earlier_.steps);
 }
 
 // Side work is time outside the steps, such as validation. Often only the main script does it. So
 // it counts even if the main worker is slow, scaled to the speed of the fastest worker.
-Speedometer::Sums Speedometer::sums() {
+SpeedupEstimator::Sums SpeedupEstimator::sums() {
   const double added = steps() - sums_.steps;
   return {.steps = steps(),
           .ideal_steps = sums_.ideal_steps + added / possible_,
@@ -134,7 +134,7 @@ Speedometer::Sums Speedometer::sums() {
           .fastest_side = sums_.fastest_side + scripts_[fastest_].new_side};
 }
 
-void Speedometer::publish() {
+void SpeedupEstimator::publish() {
   if (!progress_.has_begun() || steps() <= 0 || seconds() <= 0) return;
   RunTimes times = earlier_;
   // After the last step, the script waits for the closing merge and gives its snapshot.

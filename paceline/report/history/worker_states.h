@@ -25,7 +25,7 @@ class RecentSpans {
   static constexpr std::size_t kMaxBarriers = 8'000;
 
   // Cuts off what overlaps the worker's last span, and extends that span if `span` continues it.
-  // An empty span is not kept, but it separates its neighbours if its occupation differs.
+  // An empty span is not kept, but it separates its neighbours if its state differs.
   void add(Span span);
   void add_barrier(double at);
   void add_left_out(LeftOut work);
@@ -57,7 +57,7 @@ class Overview {
   static Overview from_json(const Json& json, const Json& status, double now);
 
  private:
-  using Seconds = std::array<double, kOccupations>;
+  using Seconds = std::array<double, kWorkerStates>;
   struct Lane {
     Seconds totals = {};
     double seen = 0;  // Time of the totals.

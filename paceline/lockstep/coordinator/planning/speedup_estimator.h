@@ -16,16 +16,17 @@ struct ClosedRound;
 // Compares the time of the main script's loop with the time that the fastest worker would need
 // alone, for as many whole steps and the script's side work (stopwatch.h). It reports its totals to
 // Metrics. A new phase and a new coordinator go on from them.
-class Speedometer {
+class SpeedupEstimator {
  public:
-  Speedometer(const Progress& progress, Metrics& totals) : progress_(progress), metrics_(totals) {}
+  SpeedupEstimator(const Progress& progress, Metrics& totals)
+      : progress_(progress), metrics_(totals) {}
 
   void begin(Time now);  // This coordinator assigns its first round.
   void take(WorkerId worker, WorkerId main, const std::optional<protocol::Report>& before,
             const protocol::Report& report, Time now);
   // `workers` include those that are late or sit out. Speeds in untypical rounds count only for
   // now.
-  void update(const Situation& situation, std::span<const Candidate> workers,
+  void update(const PlannerInput& planner_input, std::span<const Candidate> workers,
               const ClosedRound& closed);
 
  private:
