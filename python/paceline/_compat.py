@@ -16,7 +16,7 @@ import sys
 import traceback
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import numpy
 import torch
@@ -24,6 +24,21 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.data import DataLoader
 
 from paceline import _patches
+
+if TYPE_CHECKING:
+    import datasets
+    from accelerate import Accelerator
+    from accelerate.optimizer import AcceleratedOptimizer
+    from lightning import pytorch as pl
+    from lightning.pytorch.loops.fetchers import _DataFetcher
+    from lightning.pytorch.loops.progress import _Progress
+    from numpy.typing import NDArray
+    from optuna import Trial
+    from torch._C._distributed_c10d import Store
+    from torch._ops import HigherOrderOperator, OpOverload
+    from torch.autograd.graph import Node
+    from transformers import Trainer
+
 
 T = TypeVar("T")
 
@@ -69,7 +84,8 @@ def total_norm(tensors: list[torch.Tensor]) -> torch.Tensor:
     is_narrow = all(tensor.dtype in (torch.float16, torch.bfloat16, torch.float32) for tensor in tensors)
     dtype = torch.float32 if is_narrow else None
     norms = [norm for (group,) in _by_type(tensors) for norm in torch._foreach_norm(group, 2, dtype=dtype)]
-    return torch.linalg.vector_norm(torch.stack(norms if is_narrow else [norm.float() for norm in norms]))  # type: ignore[no-any-return]
+    norm: torch.Tensor = torch.linalg.vector_norm(torch.stack(norms if is_narrow else [one.float() for one in norms]))
+    return norm
 
 
 def has_scaled(scaler: torch.amp.GradScaler) -> bool:
@@ -143,10 +159,10 @@ class OperatorMode(TorchDispatchMode):
 
     supports_higher_order_operators = True
 
-    def __init__(self, selects: Callable[[Any], bool]) -> None:
+    def __init__(self, selects: Callable[[OpOverload], bool]) -> None:
         super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
         self._selects = selects
-        mode: Any = type(self)
+        mode: type = type(self)
         for operator in torch._ops._higher_order_ops.values():  # Older versions do not know the flag above.
             _pass_through(operator, mode)
         # PyTorch wraps the class's `__torch_dispatch__` to hide it from its compiler. The first call would import that
@@ -159,39 +175,39 @@ class OperatorMode(TorchDispatchMode):
         """Otherwise torch.compile would never compile a function that it has met under this mode."""
         return True
 
-    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
+    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> object:
         """Returns the operator's result.
 
         `run` computes it, and takes new values for those arguments that the caller has given.
         """
         raise NotImplementedError
 
-    def _dispatch(self, operator: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
+    def _dispatch(
+        self, operator: OpOverload, _: object, args: Sequence[object] = (), kwargs: dict[str, object] | None = None
+    ) -> object:
         kwargs = kwargs or {}
         if not self._selects(operator):
             return operator(*args, **kwargs)
         defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
 
-        def run(**new: Any) -> Any:
-            return operator(
-                *map(new.get, defaults, args), **{name: new.get(name, value) for name, value in kwargs.items()}
-            )
+        def run(**new: object) -> object:
+            keywords = {name: new.get(name, value) for name, value in kwargs.items()}
+            return operator(*map(new.get, defaults, args), **keywords)
 
-        return self.call(
-            operator._schema.name.removeprefix("aten::"), defaults | dict(zip(defaults, args)) | kwargs, run
-        )
+        arguments = defaults | dict(zip(defaults, args)) | kwargs
+        return self.call(operator._schema.name.removeprefix("aten::"), arguments, run)
 
     __torch_dispatch__ = _dispatch
 
 
 @functools.cache
-def _pass_through(operator: Any, mode: Any) -> None:
+def _pass_through(operator: HigherOrderOperator, mode: type[OperatorMode]) -> None:
     with contextlib.suppress(RuntimeError, AssertionError):  # The operator knows this class already.
         operator.py_impl(mode)(lambda _, *args, **kwargs: operator(*args, **kwargs))
 
 
 @functools.cache
-def may_draw(operator: Any) -> bool:
+def may_draw(operator: object) -> bool:
     """The fused kernels of other packages lack the tag."""
     if not isinstance(operator, torch._ops.OpOverload):
         return False
@@ -199,7 +215,7 @@ def may_draw(operator: Any) -> bool:
 
 
 @functools.cache
-def is_product(operator: Any) -> bool:
+def is_product(operator: object) -> bool:
     """Says whether the operator multiplies matrices, and returns a new tensor."""
     names = (
         "mm",
@@ -223,18 +239,19 @@ def is_in_backward() -> bool:
     return bool(torch._C._current_graph_task_id() != -1)
 
 
-def graph_nodes(roots: Iterable[Any], goes_on: Callable[[Any], bool] = bool) -> set[Any]:
+def graph_nodes(roots: Iterable[Node | None], goes_on: Callable[[Any], bool] = bool) -> set[Node]:
     """Returns the nodes of an autograd graph, from the roots down to the first ones for which `goes_on` is false."""
     found, waiting = set(), list(roots)
     while waiting:
-        if (node := waiting.pop()) is not None and node not in found:
+        node = waiting.pop()
+        if node is not None and node not in found:
             found.add(node)
             if goes_on(node):
                 waiting += [source for source, _ in node.next_functions]
     return found
 
 
-def result_types(node: Any) -> list[torch.dtype]:
+def result_types(node: Node) -> list[torch.dtype]:
     """Returns the dtypes that a node of an autograd graph has computed. PyTorch 2.4 does not tell."""
     if node.name().startswith("CompiledFunction") and torch.cuda.is_initialized():
         return [torch.bfloat16]  # Compiled code may hide it.
@@ -260,9 +277,9 @@ def watch_cross_entropy(callback: Callable[..., None]) -> None:
     `torch.func` stay unseen.
     """
 
-    def wrap(usual: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
-        def call(*args: Any, **kwargs: Any) -> torch.Tensor:
-            loss = usual(*args, **kwargs)
+    def wrap(original: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
+        def call(*args: object, **kwargs: object) -> torch.Tensor:
+            loss = original(*args, **kwargs)
             if (
                 torch.compiler.is_compiling()
                 or type(loss) is not torch.Tensor
@@ -297,18 +314,18 @@ def plain_name(name: str) -> str:
     return name.replace("_orig_mod.", "")
 
 
-def inner_schedulers(scheduler: object) -> list[Any]:
+def inner_schedulers(scheduler: object) -> list[torch.optim.lr_scheduler.LRScheduler]:
     """Returns the schedulers inside a SequentialLR or a ChainedScheduler, at any depth."""
     return [nested for inner in getattr(scheduler, "_schedulers", []) for nested in (inner, *inner_schedulers(inner))]
 
 
 def refresh_last_rates(scheduler: Any) -> None:
-    """Makes `get_last_lr()` return the optimizer's present rates."""
+    """Makes `get_last_lr()` return the optimizer's current learning rates."""
     if hasattr(scheduler, "_last_lr"):
         scheduler._last_lr = [group["lr"] for group in scheduler.optimizer.param_groups]
 
 
-def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> None:
+def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., object]) -> None:
     """Makes `optimizer.step(...)` call `wrapper(step, ...)`. A hook could not leave the step out.
 
     A pickled optimizer has no such attribute. Schedulers need a bound method, with the marks that they have put on the
@@ -317,14 +334,15 @@ def wrap_step(optimizer: torch.optim.Optimizer, wrapper: Callable[..., Any]) -> 
     inner = optimizer.step
 
     @functools.wraps(inner)
-    def step(_: object, *args: Any, **kwargs: Any) -> Any:
+    def step(_: object, *args: object, **kwargs: object) -> object:
         return wrapper(inner, *args, **kwargs)
 
-    optimizer._opt_called = True  # type: ignore[attr-defined] # Otherwise a scheduler warns if other workers have made the first steps.
+    # Otherwise a scheduler warns if other workers have made the first steps.
+    optimizer._opt_called = True  # type: ignore[attr-defined]
     _patches.OPTIMIZER.replace(optimizer, "step", types.MethodType(step, optimizer))
 
 
-def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
+def hide_length_from_trainer(loader: DataLoader[object]) -> None:
     """The loader seems endless to the loop of Transformers before 5.3.
 
     Callbacks and all other callers get the true length.
@@ -335,7 +353,7 @@ def hide_length_from_trainer(loader: DataLoader[Any]) -> None:
     )
 
 
-def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: object) -> DataLoader[T]:
+def with_sampler(loader: DataLoader[T], sampler: Iterable[object], **options: object) -> DataLoader[T]:
     """Returns a copy of the loader that reads these batches. It keeps the loader's class and its other attributes."""
     result = copy.copy(loader)
     _patches.LOADER.replace(vars(result), "sampler" if loader.batch_sampler is None else "batch_sampler", sampler)
@@ -343,14 +361,14 @@ def with_sampler(loader: DataLoader[T], sampler: Iterable[Any], **options: objec
     return result
 
 
-def draw_seeds_on_cpu(loader: DataLoader[Any]) -> None:
+def draw_seeds_on_cpu(loader: DataLoader[object]) -> None:
     """A DataLoader draws its seed on the default device, which a generator of the CPU cannot serve."""
     if torch.get_default_device().type != "cpu":
-        usual = type(loader)._get_iterator
+        original = type(loader)._get_iterator
 
-        def get_iterator(own: DataLoader[Any]) -> object:
+        def get_iterator(own: DataLoader[object]) -> object:
             with torch.device("cpu"):
-                return usual(own)
+                return original(own)
 
         _patches.LOADER.override(loader, "_get_iterator", get_iterator)
 
@@ -369,16 +387,16 @@ def preload_in_fork_server(module: str) -> None:
 class _DeferredProcesses:
     """Stands in for the iterator of a persistent loader, until the loader's next loop resets it."""
 
-    starting: Callable[[DataLoader[Any]], contextlib.AbstractContextManager[None]]
+    starting: Callable[[DataLoader[object]], contextlib.AbstractContextManager[None]]
 
-    def _reset(self, loader: DataLoader[Any]) -> None:
+    def _reset(self, loader: DataLoader[object]) -> None:
         with self.starting(loader):
             loader._iterator = loader._get_iterator()
         loader._iterator._reset(loader)
 
 
 def defer_processes(
-    loader: DataLoader[Any], starting: Callable[[DataLoader[Any]], contextlib.AbstractContextManager[None]]
+    loader: DataLoader[object], starting: Callable[[DataLoader[object]], contextlib.AbstractContextManager[None]]
 ) -> None:
     """Makes a persistent loader behave as after its first loop.
 
@@ -388,12 +406,12 @@ def defer_processes(
         vars(loader)["_iterator"] = _DeferredProcesses(starting)
 
 
-def has_begun_a_loop(loader: DataLoader[Any]) -> bool:
+def has_begun_a_loop(loader: DataLoader[object]) -> bool:
     """Says whether a persistent loader has its processes, or has deferred them."""
     return loader.persistent_workers and getattr(loader, "_iterator", None) is not None
 
 
-def has_processes(loader: DataLoader[Any]) -> bool:
+def has_processes(loader: DataLoader[object]) -> bool:
     return has_begun_a_loop(loader) and not isinstance(loader._iterator, _DeferredProcesses)
 
 
@@ -403,7 +421,7 @@ def without_compiling() -> contextlib.AbstractContextManager[object]:
     return torch.compiler.set_stance("force_eager") if can_switch else contextlib.nullcontext()
 
 
-def kept_iterators(loader: DataLoader[Any]) -> list[str]:
+def kept_iterators(loader: DataLoader[object]) -> list[str]:
     """Returns the attributes in which a subclass keeps an iterator for all epochs, as the loaders of Ultralytics and
     timm do.
     """
@@ -416,7 +434,7 @@ def when_cuda_starts(call: Callable[[], None]) -> None:
     torch.cuda._lazy_call(call)
 
 
-def rendezvous_handlers() -> dict[str, Any]:
+def rendezvous_handlers() -> dict[str, Callable[..., Iterator[tuple[Store, int, int]]]]:
     """Returns the functions with which `init_process_group` finds the other processes, by the scheme of its URL."""
     return sys.modules["torch.distributed.rendezvous"]._rendezvous_handlers  # type: ignore[no-any-return]
 
@@ -426,7 +444,7 @@ def is_numpy_seeded() -> bool:
     return numpy.random.mtrand._rand._bit_generator._seed_seq is None  # type: ignore[attr-defined]
 
 
-def gloo_group(store: Any, rank: int, size: int, address: str | None, timeout: datetime.timedelta) -> Any:
+def gloo_group(store: Store, rank: int, size: int, address: str | None, timeout: datetime.timedelta) -> Any:
     """Returns a group that listens on this IP address, or else where Gloo's own variables say."""
     gloo: Any = torch._C._distributed_c10d.ProcessGroupGloo
     if address is None:
@@ -463,7 +481,7 @@ class LightningLoop:
     """
 
     def __init__(
-        self, trainer: Any, begin_epoch: Callable[[], None], run_epoch: Callable[[Iterator[Any]], None]
+        self, trainer: pl.Trainer, begin_epoch: Callable[[], None], run_epoch: Callable[[Iterator[object]], None]
     ) -> None:
         """Lightning calls `begin_epoch` instead of the hooks of an epoch's start, and `run_epoch` with its batches
         instead of its loop.
@@ -489,7 +507,7 @@ class LightningLoop:
             fit.epoch_progress.increment_ready()
             fit.epoch_progress.increment_started()
 
-        def batches(fetcher: Any) -> Iterator[Any]:
+        def batches(fetcher: _DataFetcher) -> Iterator[object]:
             yield from (batch for batch, _, _ in fetcher)
 
         def zero_grad(_: int, optimizer: object) -> object:
@@ -563,7 +581,7 @@ class LightningLoop:
         self.set_steps(self._loop.global_step - 1, self._loop._batches_that_stepped)
         self._accumulates = True
 
-    def train(self, batch: Any, zeroes: bool, accumulates: bool) -> bool:
+    def train(self, batch: object, zeroes: bool, accumulates: bool) -> bool:
         """Runs the hooks and the training step of one batch.
 
         Returns False if the script wants to skip the rest of the epoch.
@@ -623,7 +641,7 @@ class LightningLoop:
         self._fit.min_epochs = self._loop.min_steps = None
 
     @staticmethod
-    def _set(progress: Any, current: int, total: int) -> None:
+    def _set(progress: _Progress, current: int, total: int) -> None:
         for tracker, count in ((progress.current, current), (progress.total, total)):
             tracker.ready = tracker.started = tracker.processed = tracker.completed = count
 
@@ -632,10 +650,10 @@ class LightningLoop:
 class _OneBatch:
     """Stands in for Lightning's data fetcher."""
 
-    batch: Any
+    batch: object
     done: bool
 
-    def __next__(self) -> tuple[Any, int, int]:
+    def __next__(self) -> tuple[object, int, int]:
         return self.batch, 0, 0
 
 
@@ -645,14 +663,14 @@ class LightningAverage:
     Their own `load_state_dict` works only before a training.
     """
 
-    def __init__(self, callback: Any) -> None:
+    def __init__(self, callback: pl.callbacks.WeightAveraging | pl.callbacks.StochasticWeightAveraging) -> None:
         self._callback = callback
 
     def counters(self) -> dict[str, int]:
         count = getattr(self._callback, "n_averaged", None)  # Only SWA has it, from its first epoch on.
         return {"epoch": self._callback._latest_update_epoch, "count": 0 if count is None else int(count)}
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         return self.counters() | {"model": self._callback._average_model.state_dict()}
 
     def load_state_dict(self, values: dict[str, Any]) -> None:
@@ -662,30 +680,30 @@ class LightningAverage:
             count.fill_(int(values["count"]))
 
 
-def allow_missing_checkpoint(trainer: Any, is_allowed: Callable[[], bool]) -> None:
+def allow_missing_checkpoint(trainer: pl.Trainer, is_allowed: Callable[[], bool]) -> None:
     """If Lightning does not find the next `ckpt_path`, it asks whether it may go on without one."""
 
-    def resume_start(usual: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+    def resume_start(original: Callable[..., None], *args: object, **kwargs: object) -> None:
         undo()
         try:
-            usual(*args, **kwargs)
+            original(*args, **kwargs)
         except FileNotFoundError:
             if not is_allowed():
                 raise
-            usual(None)
+            original(None)
 
     undo = _patches.LIGHTNING.wrap(trainer._checkpoint_connector, "resume_start", resume_start)
 
 
-def has_custom_objects(accelerator: Any) -> bool:
+def has_custom_objects(accelerator: Accelerator) -> bool:
     return bool(accelerator._custom_objects)
 
 
-def models_and_loaders_of(accelerator: Any) -> list[Any]:
+def models_and_loaders_of(accelerator: Accelerator) -> list[torch.nn.Module | DataLoader[object]]:
     return [*accelerator._models, *accelerator._dataloaders]
 
 
-def optimizers_and_schedulers_of(accelerator: Any) -> tuple[list[torch.optim.Optimizer], list[object]]:
+def optimizers_and_schedulers_of(accelerator: Accelerator) -> tuple[list[torch.optim.Optimizer], list[object]]:
     """Returns the script's own objects, without Accelerate's wrappers."""
     return [one.optimizer for one in accelerator._optimizers], [one.scheduler for one in accelerator._schedulers]
 
@@ -711,31 +729,29 @@ def offloaded_weight(model: torch.nn.Module, name: str) -> torch.Tensor | None:
     return offloaded_weight(model.get_submodule(child), rest) if rest else None
 
 
-def evaluate_and_save(trainer: Any) -> None:
+def evaluate_and_save(trainer: Trainer) -> None:
     """Does what a `Trainer`'s control asks for.
 
     A scheduler that follows the metric has had it already, and does not step.
     """
-    scheduler, trainer.lr_scheduler = (
-        trainer.lr_scheduler,
-        types.SimpleNamespace(state_dict=trainer.lr_scheduler.state_dict),
-    )
+    scheduler = trainer.lr_scheduler
+    trainer.lr_scheduler = types.SimpleNamespace(state_dict=scheduler.state_dict)
     trainer.control.should_log = False
     trainer._maybe_log_save_evaluate(None, None, trainer.model, trainer._trial, trainer.state.epoch, None, None)
     trainer.lr_scheduler = scheduler
 
 
-def wrap_requests(trainer: Any, wrapper: Callable[[Callable[[], None]], None]) -> None:
+def wrap_requests(trainer: Trainer, wrapper: Callable[[Callable[[], None]], None]) -> None:
     """Calls `wrapper` where a `Trainer` logs, evaluates and saves. Its argument does what the control asks for."""
 
-    def call(usual: Callable[..., None], *args: Any, **kwargs: Any) -> None:
-        wrapper(functools.partial(usual, *args, **kwargs))
+    def call(original: Callable[..., None], *args: object, **kwargs: object) -> None:
+        wrapper(functools.partial(original, *args, **kwargs))
 
     _patches.TRAINER.wrap(trainer, "_maybe_log_save_evaluate", call)
 
 
 @contextlib.contextmanager
-def without_checkpoints(trainer: Any) -> Iterator[None]:
+def without_checkpoints(trainer: Trainer) -> Iterator[None]:
     """A `Trainer` saves no checkpoint in the block, although a callback or a best metric may ask for one."""
     with contextlib.ExitStack() as stack:
         stack.callback(_patches.TRAINER.replace(trainer, "_save_checkpoint", lambda *_, **__: None))
@@ -744,46 +760,46 @@ def without_checkpoints(trainer: Any) -> Iterator[None]:
     trainer.control.should_save = False
 
 
-def note_best_metric(trainer: Any, metrics: dict[str, Any]) -> None:
+def note_best_metric(trainer: Trainer, metrics: dict[str, float]) -> None:
     with contextlib.suppress(KeyError, TypeError):  # The evaluation of another data set has that metric.
         trainer._determine_best_metric(metrics, trainer._trial)
 
 
-def load_best_model(trainer: Any) -> None:
+def load_best_model(trainer: Trainer) -> None:
     trainer._load_best_model()
 
 
-def trial_of(trainer: Any) -> Any:
+def trial_of(trainer: Trainer) -> Trial | dict[str, object] | None:
     return trainer._trial
 
 
-def trl_tokens(trainer: Any) -> int | None:
+def trl_tokens(trainer: Trainer) -> int | None:
     """Returns TRL's `num_tokens`, or None for a trainer without that count."""
     return getattr(trainer, "_total_train_tokens", None)
 
 
-def set_trl_tokens(trainer: Any, count: int) -> None:
+def set_trl_tokens(trainer: Trainer, count: int) -> None:
     if trl_tokens(trainer) is not None:
         trainer._total_train_tokens = count
         if "num_tokens" in (metrics := trl_metrics(trainer)):
             metrics["num_tokens"] = [count]
 
 
-def trl_metrics(trainer: Any, mode: str = "train") -> dict[str, list[float]]:
+def trl_metrics(trainer: Trainer, mode: str = "train") -> dict[str, list[float]]:
     """Returns the values that a trainer of TRL has collected for its next log. `mode` may also be "eval"."""
     return getattr(trainer, "_metrics", {}).get(mode, {}) if _is_trl(trainer) else {}
 
 
-def has_old_trl_metrics(trainer: Any) -> bool:
+def has_old_trl_metrics(trainer: Trainer) -> bool:
     """Says whether a trainer of TRL collects values in another place than `trl_metrics`."""
     return _is_trl(trainer) and (hasattr(trainer, "_stored_metrics") or "eval" not in getattr(trainer, "_metrics", {}))
 
 
-def _is_trl(trainer: Any) -> bool:
+def _is_trl(trainer: Trainer) -> bool:
     return any(kind.__module__.startswith("trl.") for kind in type(trainer).__mro__)
 
 
-def forward_hooks(model: torch.nn.Module) -> list[Any]:
+def forward_hooks(model: torch.nn.Module) -> list[Callable[..., object]]:
     return [
         hook
         for layer in model.modules()
@@ -791,7 +807,7 @@ def forward_hooks(model: torch.nn.Module) -> list[Any]:
     ]
 
 
-def selected_rows(dataset: Any) -> Any:
+def selected_rows(dataset: datasets.Dataset) -> slice | NDArray[numpy.uint64]:
     """Returns an index into the table of a Hugging Face `Dataset`.
 
     A shuffle, a filter or a split leaves that table as it is.
@@ -799,14 +815,14 @@ def selected_rows(dataset: Any) -> Any:
     return slice(None) if dataset._indices is None else dataset._indices.column(0).to_numpy()
 
 
-def avoid_data_parallel(trainer: Any) -> None:
-    """A `Trainer` that sees several GPUs would multiply its batch by their number, which may differ between workers."""
+def avoid_data_parallel(trainer: Trainer) -> None:
+    """A `Trainer` would multiply its batch by the number of its GPUs, which may differ between workers."""
     if trainer.args.n_gpu > 1:
         _patches.TRAINER.replace(trainer.args, "_n_gpu", 1)
         _patches.TRAINER.replace(trainer, "_train_batch_size", trainer.args.train_batch_size)
 
 
-def refresh_scaled_steps(wrappers: Iterable[Any]) -> None:
+def refresh_scaled_steps(wrappers: Iterable[AcceleratedOptimizer]) -> None:
     """With float16, Accelerate calls the `step` that an optimizer had when it was prepared.
 
     Loading its state makes it look again.

@@ -222,7 +222,7 @@ def test_batch_norm_needs_fewer_samples_of_larger_images(side, min_part):
 
     def script(session):
         train(session, layer=images)
-        return session.setup.division.least
+        return session.setup.division.min_samples
 
     run = FakeRun(lambda _: [8, 8], audit=True)
     assert max(*run.train(script, 2), run.rule.min_part) == min_part

@@ -243,7 +243,7 @@ def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():
 
 @pytest.mark.parametrize("keeps_iterations", [True, False])
 def test_parts_cover_each_sample_once_and_are_large_enough(keeps_iterations):
-    division = Division(8, 2, keeps_iterations, least=3)
+    division = Division(8, 2, keeps_iterations, min_samples=3)
     for last, cut in itertools.product(range(3, 12), range(3, division.units - 2)):
         window = [list(range(8)), list(range(8, 8 + last))]
         parts = [Part(0, 0, cut), Part(0, cut, division.units)]

@@ -221,7 +221,7 @@ class LoaderLoop:
     def _advise(self) -> None:
         session, setup, division = self._session, self._session.setup, self._session.setup.division
         accumulation = division.accumulation * session.progress.period
-        least = max(division.least, session.cursor.rule.multiple, session.cursor.rule.min_part)
+        least = max(division.min_samples, session.cursor.rule.multiple, session.cursor.rule.min_part)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
         if accumulation > 1 and is_slow and advice.caller == "script" and not setup.settings.policy:
@@ -320,7 +320,7 @@ class OwnDataLoop:
         size = sum(
             division.boundary(part.end, whole) - division.boundary(part.begin, whole) for part in session.window.parts
         )
-        return min(whole, max(size, division.least), session.setup.cutter.limit or whole)
+        return min(whole, max(size, division.min_samples), session.setup.cutter.limit or whole)
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
         session = self._session

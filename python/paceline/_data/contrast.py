@@ -10,24 +10,26 @@ import contextlib
 import itertools
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import numpy
 import torch
 
+T = TypeVar("T")
+
 FRONT = 6  # Samples of a small audit.
 # Limits of a survey. With a time limit, the workers would choose different samples.
-MAX_SAMPLES, _MAX_NUMBERS = 128, 4 << 20
+MAX_SAMPLES, _MAX_VALUES = 128, 4 << 20
 
 
 class Traits(NamedTuple):
     """Describes one sample or several. No rounding error changes it."""
 
-    labels: list[tuple[int, float]]  # Each whole number that is a field by itself, after the place of that field.
+    labels: list[tuple[int, float]]  # Each integer that is a field by itself, after the place of that field.
     length: int
 
 
-def survey(samples: Iterable[Any]) -> list[Traits]:
+def survey(samples: Iterable[object]) -> list[Traits]:
     """Describes the first samples."""
     found: list[Traits] = []
     total = 0
@@ -38,7 +40,7 @@ def survey(samples: Iterable[Any]) -> list[Traits]:
                 (place, float(field.item())) for place, field in enumerate(fields) if math.prod(field.shape) == 1
             ]
             found.append(Traits([pair for pair in numbers if pair[1].is_integer()], sum(map(_length, fields))))
-            if (total := total + found[-1].length) > _MAX_NUMBERS:
+            if (total := total + found[-1].length) > _MAX_VALUES:
                 break
     # A field with many values is an identifier.
     values = collections.Counter(place for place, _ in set(_joined(found).labels))
@@ -72,12 +74,11 @@ def arrange(batches: Sequence[Any], traits: list[Traits], group: int, turn: int)
         rest.sort(key=lambda number: groups[number].length == longest)
         places = [number * group + offset for number in front + rest for offset in range(group)]
         arranged.append([batch[place] for place in places] + batch[len(places) :] if type(batch) is list else batch)
-    return [arranged[number] for number in itertools.chain(*_choose(of_batches, wanted, 2, 0.5))] + arranged[
-        len(of_batches) :
-    ]
+    order = itertools.chain(*_choose(of_batches, wanted, 2, 0.5))
+    return [arranged[number] for number in order] + arranged[len(of_batches) :]
 
 
-def swap(items: Sequence[Any], group: int, swaps: int) -> list[Any]:
+def swap(items: Sequence[T], group: int, swaps: int) -> list[T]:
     """Returns the batch of an audit's control.
 
     Groups of `group` neighbours stay together, and there must be at least two.
@@ -127,7 +128,7 @@ def _joined(items: list[Traits]) -> Traits:
     return Traits([label for item in items for label in item.labels], max((item.length for item in items), default=0))
 
 
-def _fields(value: Any) -> Iterator[Any]:
+def _fields(value: object) -> Iterator[Any]:
     """Yields a sample's arrays. A text counts by its words, because the length of a path differs between machines."""
     if isinstance(value, Mapping):
         value = tuple(value[key] for key in sorted(value, key=str))

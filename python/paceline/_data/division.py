@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Sized
 from typing import Any
 
 from paceline._base.backend import Assignment, Part
 from paceline._data.generators import mix_seed
 
+# Gives the batches of a step. A sampler may yield anything as a batch, but usually it yields a list of indices.
+BatchesOf = Callable[[int], Sequence[Any]]
 
-class SeededBatch(list[Any]):
+
+class SeededBatch(list[object]):
     """The indices of a batch, with the seed for its augmentation.
 
-    The seed travels with them to a loader's processes.
+    The seed is sent with them to a loader's processes.
     """
 
-    def __init__(self, indices: Iterable[Any], seed: int) -> None:
+    def __init__(self, indices: Iterable[object], seed: int) -> None:
         super().__init__(indices)
         self.seed = seed
 
@@ -72,7 +75,7 @@ class Division:
     keeps_iterations
         True: the script counts its batches, so every worker gets a slice of each. False: workers get whole batches
         where possible.
-    least
+    min_samples
         Minimum number of samples in a part that is not empty.
     pads_window
         Whether dummies stand in for the other workers' batches, without `keeps_iterations`. The script may then count
@@ -82,7 +85,7 @@ class Division:
     batch_size: int = 0
     accumulation: int = 1
     keeps_iterations: bool = True
-    least: int = 1
+    min_samples: int = 1
     pads_window: bool = False
 
     @property
@@ -92,36 +95,32 @@ class Division:
 
     def samples_of(self, one: Iteration) -> float:
         """A batch of unknown size counts as one sample."""
-        return (
-            len(one.indices)
-            if one.weight and self.batch_size and one.indices is not None
-            else one.weight * max(1, self.batch_size)
-        )
+        if one.weight and self.batch_size and one.indices is not None:
+            return len(one.indices)
+        return one.weight * max(1, self.batch_size)
 
     def boundary(self, position: int, samples: int) -> int:
         """Maps a position to a sample's number, if the window has `samples` instead of `units`."""
         if samples == self.units:
             return position
         # Some scripts fail on one sample, or on an odd number.
-        least = max(self.least, 2 if self.batch_size >= 8 else 1)
-        groups = max(1, samples // least)
+        min_samples = max(self.min_samples, 2 if self.batch_size >= 8 else 1)
+        groups = max(1, samples // min_samples)
         group = (2 * position * groups + self.units) // (2 * self.units)
-        return samples if group >= groups else group * least
+        return samples if group >= groups else group * min_samples
 
     def shrink(self, batch: Any) -> Any:
         """Returns a small dummy. Many scripts fail on a single sample, for example after `squeeze()`."""
-        return batch[: max(2, self.least)] if self.batch_size else batch
+        return batch[: max(2, self.min_samples)] if self.batch_size else batch
 
-    def partition(
-        self, part: Part, seed: int, batches_of: Callable[[int], Sequence[Any]], dummy: Any
-    ) -> list[Iteration]:
+    def partition(self, part: Part, seed: int, batches_of: BatchesOf, dummy: object) -> list[Iteration]:
         """Returns the iterations of a code's partition. All workers that compute it have the same `seed`."""
         iterations = self.iterations(Assignment(part.step, "pushed", [part]), batches_of, dummy)
         if self.keeps_iterations:
             # Dummies fill a short window, because the script counts its batches.
             missing = self.accumulation - len(iterations)
             iterations = self.as_one_gradient(
-                iterations + [Iteration(iterations[0].indices[: max(2, self.least)], 0.0)] * missing,
+                iterations + [Iteration(iterations[0].indices[: max(2, self.min_samples)], 0.0)] * missing,
                 len(batches_of(part.step)),
             )
         seeds = [mix_seed(seed, number) for number in range(len(iterations))]
@@ -131,7 +130,7 @@ class Division:
         ]
 
     def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
-        """Gives each iteration a factor, so that their gradients can travel as one sum.
+        """Gives each iteration a factor, so that their gradients can be sent as one sum.
 
         A push has only one weight, but it may hold unequal shares of the window's batches.
         """
@@ -141,9 +140,7 @@ class Division:
             for number, iteration in enumerate(slices, 1)
         ]
 
-    def iterations(
-        self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any
-    ) -> list[Iteration]:
+    def iterations(self, assignment: Assignment, batches_of: BatchesOf, dummy: object) -> list[Iteration]:
         """Returns at least one iteration. `batches_of` gives the batches of a step, and `dummy` is any batch."""
         dummy = self.shrink(dummy)
         if self.keeps_iterations and self.batch_size:
@@ -161,8 +158,8 @@ class Division:
         self,
         iterations: list[Iteration],
         assignment: Assignment,
-        batches_of: Callable[[int], Sequence[Any]],
-        dummy: Any,
+        batches_of: BatchesOf,
+        dummy: object,
     ) -> list[Iteration]:
         """Each iteration keeps the place of its batch in the window."""
         batches = [] if assignment.is_extra else batches_of(assignment.step)
@@ -173,12 +170,10 @@ class Division:
         )
         return [Iteration(dummy, 0.0)] * before + iterations + [Iteration(dummy, 0.0)] * (missing - before)
 
-    def _slices(
-        self, assignment: Assignment, batches_of: Callable[[int], Sequence[Any]], dummy: Any
-    ) -> list[Iteration]:
+    def _slices(self, assignment: Assignment, batches_of: BatchesOf, dummy: object) -> list[Iteration]:
         own = [] if assignment.is_extra else batches_of(assignment.step)
         count = len(own) or self.accumulation
-        indices: list[list[Any]] = [[] for _ in range(count)]
+        indices: list[list[object]] = [[] for _ in range(count)]
         weights = [0.0] * count
         for part in assignment.parts:
             for number, batch in enumerate(batches_of(part.step)):
@@ -207,17 +202,14 @@ class Division:
             begin, end = begin - len(batch), end - len(batch)
         return iterations
 
-    def _snapped(self, sample: int, batches: Sequence[Any]) -> int:
-        """Moves a boundary to the end of a batch if it would cut off less than `least` samples."""
+    def _snapped(self, sample: int, batches: Sequence[Sized]) -> int:
+        """Moves a boundary to the end of a batch if it would cut off less than `min_samples` samples."""
         first = 0
         for batch in batches:
-            if sample < first + len(batch):
-                return (
-                    first
-                    if sample - first < self.least
-                    else sample
-                    if first + len(batch) - sample >= self.least
-                    else first + len(batch)
-                )
-            first += len(batch)
+            end = first + len(batch)
+            if sample < end:
+                if sample - first < self.min_samples:
+                    return first
+                return sample if end - sample >= self.min_samples else end
+            first = end
         return sample

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 
 from paceline import _compat
 from paceline._data.generators import Generators
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 SEED = 0x5EED
 _UNIFORM = 0.125  # Above the usual rates for dropping a layer, and below those for masking a token.
@@ -17,7 +20,7 @@ _MAX_DRAWS = 10_000  # A script may draw until it gets another number.
 
 # The value of each kind of draw, from the arguments of its operator. A mask of dropout gets its mean, so dropout
 # changes nothing.
-_VALUES: dict[str, Callable[..., Any]] = {
+_VALUES: dict[str, Callable[..., torch.Tensor | float]] = {
     "rand": lambda **_: _UNIFORM,
     "randn": lambda **_: _UNIFORM,
     "randint": lambda high, low=0, **_: (low + high) // 2,
@@ -47,7 +50,7 @@ class Draws(_compat.OperatorMode):
         self._new_seeds: set[int] = set()
         self._process = os.getpid()  # A loader's processes inherit the mode.
 
-    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
+    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> object:
         value, generator = _VALUES.get(name.removesuffix("_").removesuffix("_like")), arguments.get("generator")
         # cuDNN refuses to make the generator of an RNN for a rate of 0. The RNN itself takes that rate, and ignores
         # the generator.
@@ -77,7 +80,7 @@ class Draws(_compat.OperatorMode):
         return seed in self._new_seeds
 
 
-def call_alike(function: Callable[[Any], Any], argument: Any) -> Any:
+def call_alike(function: Callable[[T], R], argument: T) -> R:
     """Seeds the global generators, and fixes the draws of the call."""
     Generators().seed(SEED)
     with torch.random.fork_rng([]), Draws():

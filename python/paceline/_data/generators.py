@@ -8,14 +8,20 @@ import hashlib
 import random
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy
 import torch
 
 from paceline import _compat
 
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
+
 _TWISTER_WORDS, _PHILOX_WORDS = 624, 4
+
+GeneratorState = torch.Tensor | tuple[object, ...] | dict[str, object]  # For PyTorch, Python and NumPy.
 
 
 def mix_seed(*numbers: int) -> int:
@@ -60,7 +66,7 @@ def global_states(devices: Sequence[torch.device]) -> list[object]:
     return states
 
 
-def with_samplers(*owners: object) -> list[Any]:
+def with_samplers(*owners: object) -> list[object]:
     """Returns the owners and the samplers inside them, each one once."""
     found = list({id(owner): owner for owner in owners}.values())
     for owner in found:
@@ -86,7 +92,7 @@ class Generators:
     def of_dataset(cls, dataset: object) -> Generators:
         return cls.of_dataset(dataset.dataset) if isinstance(dataset, torch.utils.data.Subset) else cls(dataset)
 
-    def states(self) -> list[Any]:
+    def states(self) -> list[GeneratorState]:
         """Returns the states in a form that `state.pack` takes."""
         return [_state_of(generator) for generator in self._all]
 
@@ -105,7 +111,7 @@ class Generators:
             else:
                 generator.set_state(state)
 
-    def load_some(self, states: dict[int, Any]) -> None:
+    def load_some(self, states: dict[int, GeneratorState]) -> None:
         self.load([states.get(place, own) for place, own in enumerate(self.states())])
 
     def seed(self, seed: int) -> None:
@@ -142,9 +148,9 @@ def _is_in_bounds(generator: Any, state: Any) -> bool:
 
 
 def _bytes_of(state: torch.Tensor) -> bytes:
-    return (
-        (ctypes.c_char * state.nbytes).from_address(state.data_ptr()).raw if state.is_cpu else _bytes_of(state.cpu())
-    )
+    if not state.is_cpu:
+        return _bytes_of(state.cpu())
+    return (ctypes.c_char * state.nbytes).from_address(state.data_ptr()).raw
 
 
 def _state_of(generator: Any) -> Any:
@@ -157,7 +163,7 @@ def _state_of(generator: Any) -> Any:
     return _without_arrays(generator.get_state(legacy=False))
 
 
-def _without_arrays(value: Any, convert: Callable[[Any], object] = numpy.ndarray.tolist) -> Any:
+def _without_arrays(value: Any, convert: Callable[[NDArray[numpy.generic]], object] = numpy.ndarray.tolist) -> Any:
     if isinstance(value, dict):
         return {key: _without_arrays(entry, convert) for key, entry in value.items()}
     return convert(value) if isinstance(value, numpy.ndarray) else value

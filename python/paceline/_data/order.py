@@ -14,9 +14,9 @@ import torch
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset
 
 from paceline import _compat, _patches
-from paceline._data.generators import Generators
+from paceline._data.generators import Generators, GeneratorState
 from paceline._data.persistence import take_over
-from paceline._data.samplers import SamplerAttributes, SecondPass, copy_batch, keys_in, name_of_adaptive
+from paceline._data.samplers import Attributes, SamplerAttributes, SecondPass, copy_batch, keys_in, name_of_adaptive
 from paceline.errors import InvalidArgument
 
 _MAX_BATCHES = 10**7  # The order of an epoch is a list in memory.
@@ -28,20 +28,19 @@ def can_share(loader: object) -> bool:
     """Says whether the workers can share the batches of this loader. If not, each one reads its own."""
     if not isinstance(loader, DataLoader):
         return False
-    return (
-        isinstance(loader.dataset, IterableDataset)
-        or (length := length_of(loader)) is None
-        or 0 < length <= _MAX_BATCHES
-    )
+    if isinstance(loader.dataset, IterableDataset):
+        return True
+    length = length_of(loader)
+    return length is None or 0 < length <= _MAX_BATCHES
 
 
-def length_of(loader: DataLoader[Any]) -> int | None:
+def length_of(loader: DataLoader[object]) -> int | None:
     with contextlib.suppress(TypeError, NotImplementedError):
         return len(loader)
     return None
 
 
-def has_endless_sampler(loader: DataLoader[Any]) -> bool:
+def has_endless_sampler(loader: DataLoader[object]) -> bool:
     """Says whether the loader's own `__iter__` ends an epoch, and not its sampler."""
     sampler = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
     if _compat.kept_iterators(loader):
@@ -55,12 +54,18 @@ def _draw_seed(generator: torch.Generator) -> None:
     torch.empty((), dtype=torch.int64, device=generator.device).random_(generator=generator)
 
 
+def _are_equal(one: GeneratorState, other: GeneratorState) -> bool:
+    if isinstance(one, torch.Tensor) and isinstance(other, torch.Tensor):
+        return torch.equal(one, other)
+    return bool(one == other)
+
+
 class _Draw(NamedTuple):
     key: tuple[int, int]  # The epoch and its foreign seeds.
-    batches: list[Any]
-    states: list[Any]  # Generator states after the draw.
-    attributes: dict[tuple[int, str], Any]  # Sampler attributes after the draw.
-    helpers: dict[tuple[int, str], Any]  # New values of those `read_helpers` that the draw has changed.
+    batches: list[object]
+    states: list[GeneratorState]  # Generator states after the draw.
+    attributes: Attributes  # Sampler attributes after the draw.
+    helpers: Attributes  # New values of those `read_helpers` that the draw has changed.
 
 
 class Seeds:
@@ -71,7 +76,7 @@ class Seeds:
     they agree on `_RESEEDED` plus that seed instead.
     """
 
-    def __init__(self, loader: DataLoader[Any]) -> None:
+    def __init__(self, loader: DataLoader[object]) -> None:
         self.foreign_seeds = 0
         self.run_seed: int | None = None  # Seed that alone decides each epoch's order, if it is set.
         self._generator: torch.Generator = loader.generator or torch.default_generator
@@ -112,13 +117,13 @@ class Seeds:
 class Order(Seeds):
     """Keeps a private copy of the generators that a loader draws from.
 
-    The copy begins as the first worker's generators, and travels with the replica. So nothing that one worker draws
+    The copy begins as the first worker's generators, and is sent with the replica. So nothing that one worker draws
     can make its order differ.
 
     The loader's length may be an estimate. `length` is the true one of the epoch that was drawn last, up to `limit`.
     """
 
-    def __init__(self, loader: DataLoader[Any], limit: int | None = None) -> None:
+    def __init__(self, loader: DataLoader[object], limit: int | None = None) -> None:
         super().__init__(loader)
         self._sampler: Any = loader.sampler if loader.batch_sampler is None else loader.batch_sampler
         self._loader, self._generators = loader, Generators(loader)
@@ -127,7 +132,7 @@ class Order(Seeds):
         is_endless, inner = has_endless_sampler(loader), getattr(self._sampler, "sampler", None)
         repeats_epochs = is_endless and isinstance(inner, Sized) and len(inner) == len(loader)
         # Batches after which the loop ends, whatever the sampler has left.
-        self._most = self.length if is_endless or limit else None
+        self._max_batches = self.length if is_endless or limit else None
         # One more runs a sampler to its end.
         self._limit = self.length if is_endless or self.length < len(loader) else self.length + 1
         self._is_estimate = False
@@ -139,11 +144,11 @@ class Order(Seeds):
                 "the loader keeps one iterator for all epochs, and the workers cannot share it",
                 "use a plain DataLoader",
             )
-        self._states: list[Any] = []  # Generator states before the current epoch.
+        self._states: list[GeneratorState] = []  # Generator states before the current epoch.
         self._draws_seed = True
         self._epoch_shift = 0  # The sampler's number of an epoch, minus ours.
         self._samplers: list[Any] = [self._sampler, inner, getattr(inner, "sampler", None) if is_endless else None]
-        self._attributes: dict[tuple[int, str], Any] = {}  # Sampler attributes before the current epoch.
+        self._attributes: Attributes = {}  # Sampler attributes before the current epoch.
         self._drawn: _Draw | None = None
         # Name of the sampler that needs a second pass, or an empty text.
         self.adaptive = name_of_adaptive(self._sampler)
@@ -152,12 +157,12 @@ class Order(Seeds):
         self._first_label = 0  # The sampler's number of its epoch before any call of `set_epoch`.
         self._early_epoch: int | None = None
         # With `run_seed`, the `shuffling_states` before the first and the newest epochs.
-        self._shared: dict[int, dict[int, Any]] = {}
+        self._shared: dict[int, dict[int, GeneratorState]] = {}
         self._is_endless = is_endless
         # Digest of the global generators when the script's loop began. Empty between loops.
         self._at_start: list[object] = []
         # For a global generator: this worker's own state, and the script's.
-        self._lent: dict[int, tuple[Any, Any]] = {}
+        self._lent: dict[int, tuple[GeneratorState, GeneratorState]] = {}
         # Places in `global_states` of the generators that the loader draws from.
         self.used_generators: set[int] = set()
         # The script's last argument of `set_epoch`, after `watch_set_epoch`.
@@ -168,9 +173,9 @@ class Order(Seeds):
     def watch_set_epoch(self, cleanup: contextlib.ExitStack) -> None:
         """The script calls `set_epoch` by itself. If it does not, the sampler stays in its first epoch."""
 
-        def set_epoch(sampler: object, usual: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        def set_epoch(sampler: object, original: Callable[..., object], /, *args: int, **kwargs: int) -> object:
             self._script_epochs = [*args, *kwargs.values()]
-            return usual(*args, **kwargs)
+            return original(*args, **kwargs)
 
         for sampler in self._epoch_samplers():
             if hasattr(sampler, "__dict__") and (
@@ -206,7 +211,7 @@ class Order(Seeds):
             return agrees and helpers.items() <= SamplerAttributes(self._samplers).read_helpers().items()
         return agrees
 
-    def _draw_again(self, drawn: _Draw) -> Iterator[Any]:
+    def _draw_again(self, drawn: _Draw) -> Iterator[object]:
         """Undoes the first pass.
 
         What the script has changed since then stays, because the sampler alone would see it.
@@ -225,8 +230,8 @@ class Order(Seeds):
         iterator = iter(self._sampler)
         if self._draws_seed:
             _draw_seed(self._generator)
-        yield from itertools.islice(iterator, self._most or len(drawn.batches) + 1)
-        if self._most and self._limit > self._most:
+        yield from itertools.islice(iterator, self._max_batches or len(drawn.batches) + 1)
+        if self._max_batches and self._limit > self._max_batches:
             next(iterator, None)
 
     def end_second_pass(self) -> None:
@@ -285,7 +290,7 @@ class Order(Seeds):
             self._epoch_shift = int(self._script_epochs[0]) - epoch
         self._drawn = None
 
-    def shuffling_states(self) -> dict[int, Any]:
+    def shuffling_states(self) -> dict[int, GeneratorState]:
         """Returns the first states of the generators from which the sampler draws, by their places."""
         with self._generators.preserved(), SamplerAttributes(self._samplers).preserved():
             self._generators.load(self._states)
@@ -297,7 +302,7 @@ class Order(Seeds):
                 if after != before[place]
             }
 
-    def share(self, epoch: int, states: dict[int, Any]) -> None:
+    def share(self, epoch: int, states: dict[int, GeneratorState]) -> None:
         """Another worker's generators have these states before this epoch. They take the place of `run_seed`.
 
         So workers without a common replica all have the order of that script alone, apart from foreign seeds.
@@ -354,9 +359,10 @@ class Order(Seeds):
                 self._shared = {first: self._shared[first], epoch: self._shared[epoch], epoch + 1: following}
         return self._drawn.batches
 
-    def _read(self, iterator: Iterator[Any]) -> list[Any]:
+    def _read(self, iterator: Iterator[object]) -> list[object]:
         bound = _ENDLESS_FACTOR * self._own_length
-        batches = list(map(copy_batch, itertools.islice(iterator, self._limit if self._most else bound)))[: self._most]
+        limit = self._limit if self._max_batches else bound
+        batches = list(map(copy_batch, itertools.islice(iterator, limit)))[: self._max_batches]
         if not 0 < len(batches) < bound:
             raise InvalidArgument(
                 f"the loader's sampler says {self._own_length} batches, "
@@ -365,7 +371,7 @@ class Order(Seeds):
             )
         return batches
 
-    def _fit(self, batches: list[Any]) -> None:
+    def _fit(self, batches: list[object]) -> None:
         """With `run_seed` all epochs must have one length."""
         if self._keeps_length or self.run_seed is not None:
             batches[:] = list(itertools.islice(itertools.cycle(batches), self.length))
@@ -384,7 +390,7 @@ class Order(Seeds):
         self._generators.load(self._states)
         self.skip_seeds(self.foreign_seeds)
         pairs = zip(own, self._generators.states())
-        are_level = [torch.equal(one, other) if torch.is_tensor(one) else one == other for one, other in pairs]
+        are_level = [_are_equal(one, other) for one, other in pairs]
         self._generators.load(
             [new if is_level else old for old, new, is_level in zip(own, self._drawn.states, are_level)]
         )
@@ -414,7 +420,7 @@ class Order(Seeds):
             self._lent = {place: (own[place], self._drawn.states[place]) for place, (old, new) in pairs if old == new}
             self._replace({place: lent for place, (_, lent) in self._lent.items()})
 
-    def _replace(self, states: dict[int, Any]) -> None:
+    def _replace(self, states: dict[int, GeneratorState]) -> None:
         Generators().load_some(states)
         if 0 in states and self._generator is torch.default_generator:
             self._mark = self._generator.get_state()
@@ -451,7 +457,8 @@ class Order(Seeds):
             # The script may have reset its sampler.
             now = SamplerAttributes(self._samplers).read(self._drawn.attributes)
             self._attributes = {key: value for key, value in now.items() if value is not None}
-            self._epoch_shift -= self._script_epochs == []
+            if self._script_epochs == []:  # The script never calls `set_epoch`, so the sampler stays in its epoch.
+                self._epoch_shift -= 1
 
     def digest(self, epoch: int) -> int | None:
         """Returns a checksum of some of the epoch's batches."""
@@ -459,7 +466,7 @@ class Order(Seeds):
         numbers = [key for key in keys_in(batches) if isinstance(key, int)]  # A text may be a path of this machine.
         return zlib.crc32(repr(numbers).encode())
 
-    def state_dict(self, epoch: int) -> dict[str, Any]:
+    def state_dict(self, epoch: int) -> dict[str, object]:
         if self.run_seed is not None:  # Each worker derives the order by itself.
             return {}
         numbers = [self.foreign_seeds, self._epoch_shift, int(self._draws_seed)]
@@ -475,7 +482,8 @@ class Order(Seeds):
         self._draws_seed = bool(draws_seed)
         self._states, self._attributes, self._drawn = received["states"], received["attributes"], None
         self._is_repeatable &= received["digest"] is not None
-        if None not in (digests := {self.digest(epoch), received["digest"]}) and len(digests) > 1:
+        digests = {self.digest(epoch), received["digest"]}
+        if None not in digests and len(digests) > 1:
             if any(isinstance(sampler, DistributedSampler) and sampler.num_replicas > 1 for sampler in self._samplers):
                 raise ValueError(
                     "its DistributedSampler must have num_replicas=1, because the run divides the batches"
@@ -494,7 +502,7 @@ class OwnDataOrder(Order):
     Its epoch has the run's `length`: it ends early, or repeats batches.
     """
 
-    def __init__(self, loader: DataLoader[Any], length: int | None) -> None:
+    def __init__(self, loader: DataLoader[object], length: int | None) -> None:
         super().__init__(loader, length)
         self.length = min(length or self.length, _MAX_BATCHES)
         self._keeps_length = True

@@ -1,8 +1,8 @@
 """Follows a loader with `persistent_workers=True`, whose processes keep their copies of the data set from one epoch to
 the next.
 
-These copies cannot travel. So each worker gives its own processes the history that they have alone, or else notes a
-doubt.
+These copies cannot be sent to another worker. So each worker gives its own processes the history that they have
+alone, or else notes a doubt.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _SHARED = "shared"  # Description of a tensor in shared memory, whose changes re
 class Persistence:
     """Notices when the processes of a loader may have another state than alone."""
 
-    def __init__(self, loader: DataLoader[Any]) -> None:
+    def __init__(self, loader: DataLoader[object]) -> None:
         self._loader = loader
         self._values = _values_in(loader.dataset)
         self.doubt = ""  # Message for the user, or an empty text.
@@ -49,19 +49,17 @@ class Persistence:
 
     def distrust(self, reason: str) -> None:
         name = type(self._loader.dataset).__name__
-        text = (
-            f"the loader of {name} has persistent processes, and {reason}. So they may give other samples than alone"
-        )
-        self.doubt = (
-            self.doubt or f"{text}. Set persistent_workers=False, and give the data set its epoch from the script"
+        self.doubt = self.doubt or (
+            f"the loader of {name} has persistent processes, and {reason}. So they may give other samples than alone. "
+            "Set persistent_workers=False, and give the data set its epoch from the script"
         )
 
 
-def persistence_of(loader: DataLoader[Any] | None) -> Persistence | None:
+def persistence_of(loader: DataLoader[object] | None) -> Persistence | None:
     return Persistence(loader) if loader is not None and loader.persistent_workers else None
 
 
-def take_over(loader: DataLoader[Any]) -> bool:
+def take_over(loader: DataLoader[object]) -> bool:
     """The run reads in place of this loader from now on.
 
     Returns True if it has its processes already, and so draws no seed for them.
@@ -72,16 +70,16 @@ def take_over(loader: DataLoader[Any]) -> bool:
     return has_started
 
 
-def _without_draws(loader: DataLoader[Any]) -> contextlib.AbstractContextManager[None]:
+def _without_draws(loader: DataLoader[object]) -> contextlib.AbstractContextManager[None]:
     return Generators(loader).preserved()
 
 
 class Processes:
     """Keeps one set of processes for all loops over a stream. `loader` is a private copy of the script's loader."""
 
-    def __init__(self, loader: DataLoader[Any], persistence: Persistence) -> None:
+    def __init__(self, loader: DataLoader[object], persistence: Persistence) -> None:
         self._loader, self._persistence = loader, persistence
-        self._open: Iterator[Any] = iter(())
+        self._open: Iterator[object] = iter(())
         self._batches = 0  # Batches read in all loops.
         self.loops = 0  # Loops begun.
 
@@ -125,9 +123,9 @@ class Processes:
 
 
 def _values_in(dataset: object) -> dict[str, object]:
-    """Describes the attributes of a data set and of the objects inside it, by paths such as "dataset.transform.size"."""
+    """Describes the attributes of a data set and of the objects in it, by paths like "dataset.transform.size"."""
     values: dict[str, object] = {}
-    level: list[tuple[str, Any]] = [("dataset", dataset)]
+    level: list[tuple[str, object]] = [("dataset", dataset)]
     for _ in range(_DEPTH + 1):
         values |= {path: _describe(value) for path, value in level}
         children = (
@@ -140,7 +138,7 @@ def _values_in(dataset: object) -> dict[str, object]:
     return values
 
 
-def _describe(value: Any) -> object:
+def _describe(value: object) -> object:
     if type(value) in (int, float, bool, str):
         return hash(repr(value))
     if type(value) is torch.Tensor and value.layout is torch.strided and not value.is_inference():
@@ -150,14 +148,14 @@ def _describe(value: Any) -> object:
     return None if isinstance(value, dict) else (id(value), frozenset(_attributes(value)))
 
 
-def _children(value: Any) -> Iterator[tuple[str, Any]]:
+def _children(value: object) -> Iterator[tuple[str, object]]:
     if isinstance(value, (dict, list, tuple)):
         items = value.items() if isinstance(value, dict) else enumerate(value)
         return ((f"[{key!r}]", child) for key, child in itertools.islice(items, _MAX_ITEMS))
     return ((f".{name}", child) for name, child in _attributes(value).items())
 
 
-def _attributes(value: object) -> dict[str, Any]:
+def _attributes(value: object) -> dict[str, object]:
     """Includes the numbers of the class, which stand in until the script sets the attribute."""
     if isinstance(value, _CODE):
         return {}

@@ -10,16 +10,14 @@ import torch
 from torch.utils.data import DataLoader
 
 
-def loader_inside(wrapper: object) -> DataLoader[Any] | None:
+def loader_inside(wrapper: object) -> DataLoader[object] | None:
     """Returns the attribute `loader`, or else the only DataLoader among the attributes of an iterable."""
     if isinstance(loader := getattr(wrapper, "loader", None), DataLoader):
         return loader
     found = [attribute for attribute in getattr(wrapper, "__dict__", {}).values() if isinstance(attribute, DataLoader)]
-    return (
-        found[0]
-        if len(found) == 1 and isinstance(wrapper, Iterable) and not isinstance(wrapper, torch.nn.Module)
-        else None
-    )
+    if len(found) == 1 and isinstance(wrapper, Iterable) and not isinstance(wrapper, torch.nn.Module):
+        return found[0]
+    return None
 
 
 def is_prefetcher(wrapper: object) -> bool:
@@ -43,13 +41,9 @@ class Prefetcher:
     def __init__(self, wrapper: Any) -> None:
         self._wrapper, self._kind, self._loader = wrapper, type(wrapper), loader_inside(wrapper)
 
-    def __call__(self, loader: DataLoader[Any]) -> Iterator[Any]:
+    def __call__(self, loader: DataLoader[object]) -> Iterator[object]:
         # `copy.copy` fails on a class that forwards `__getattr__`.
-        wrapper: Iterable[Any] = object.__new__(self._kind)
-        vars(wrapper).update(
-            {
-                name: loader if attribute is self._loader else attribute
-                for name, attribute in vars(self._wrapper).items()
-            }
-        )
+        wrapper: Iterable[object] = object.__new__(self._kind)
+        for name, attribute in vars(self._wrapper).items():
+            vars(wrapper)[name] = loader if attribute is self._loader else attribute
         return iter(wrapper)

@@ -7,11 +7,11 @@ import copy
 import functools
 import itertools
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, Dataset
 
 from paceline import _compat, _patches
 from paceline._base.backend import ENDLESS
@@ -30,13 +30,13 @@ class _SeededDataset:
     def __init__(self, dataset: Any) -> None:
         self._dataset = dataset
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> object:
         return getattr(object.__getattribute__(self, "_dataset"), name)  # Pickle asks before `_dataset` exists.
 
     def __len__(self) -> int:
         return len(self._dataset)
 
-    def __getitems__(self, indices: Any) -> Any:
+    def __getitems__(self, indices: Sequence[Any]) -> object:
         if isinstance(indices, SeededBatch):
             Generators(self._dataset).seed(indices.seed)
         read_all = getattr(self._dataset, "__getitems__", None)
@@ -46,11 +46,11 @@ class _SeededDataset:
 class _CachedDataset(_SeededDataset):
     """Reads each sample once, with a seed that depends only on its index, and hands out copies."""
 
-    def __init__(self, dataset: Any) -> None:
+    def __init__(self, dataset: Dataset[object]) -> None:
         super().__init__(dataset)
-        self._samples: dict[str, Any] = {}
+        self._samples: dict[str, object] = {}
 
-    def __getitems__(self, indices: Any) -> Any:
+    def __getitems__(self, indices: Sequence[Any]) -> object:
         with (generators := Generators.of_dataset(self._dataset)).preserved():
             for index in (index for index in indices if repr(index) not in self._samples):
                 generators.seed(mix_seed(index))
@@ -64,8 +64,8 @@ class _CachedDataset(_SeededDataset):
 class _SurveyedDataset(_SeededDataset):
     """Returns the traits of the samples that `_CachedDataset` gives."""
 
-    def __getitems__(self, indices: Any) -> Any:
-        def read(index: Any) -> Any:
+    def __getitems__(self, indices: Sequence[Any]) -> object:
+        def read(index: int) -> object:
             generators.seed(mix_seed(index))
             return _SeededDataset.__getitems__(self, [index])
 
@@ -82,7 +82,7 @@ def copy_of(sample: Any) -> Any:
     return sample.clone() if isinstance(sample, torch.Tensor) else copy.copy(sample)
 
 
-def repeatable(loader: DataLoader[Any]) -> DataLoader[Any]:
+def repeatable(loader: DataLoader[object]) -> DataLoader[object]:
     """Returns a copy of the loader that gives a sample the same augmentation each time.
 
     One process at most keeps the samples.
@@ -103,24 +103,28 @@ class Reader:
     processes begin again. With `is_seeded`, a batch may bring its own seed.
     """
 
-    def __init__(self, loader: DataLoader[Any], is_seeded: bool = False, prefetcher: Prefetcher | None = None) -> None:
+    def __init__(
+        self, loader: DataLoader[object], is_seeded: bool = False, prefetcher: Prefetcher | None = None
+    ) -> None:
         self._original, self._prefetcher = loader, prefetcher
         self.persistence = persistence_of(loader)
         self._thread = threading.current_thread()  # Caller of `read`.
         self._is_endless = has_endless_sampler(loader)
         self._is_seeded = is_seeded and loader.batch_sampler is not None
         self._generator: torch.Generator | None = None
-        self._loader: DataLoader[Any] | None = None
-        self._batches: Iterator[Any] | None = None
-        self._plan: Iterator[Any] = iter(())
-        self._requested: collections.deque[Any] = collections.deque()  # Indices that the loader has not answered yet.
+        self._loader: DataLoader[object] | None = None
+        self._batches: Iterator[object] | None = None
+        self._plan: Iterator[object] = iter(())
+        self._requested: collections.deque[object] = (
+            collections.deque()
+        )  # Indices that the loader has not answered yet.
 
     @property
     def depth(self) -> int:
         """Batches that the loader's processes read ahead."""
         return self._original.num_workers * (self._original.prefetch_factor or 2)
 
-    def read(self, indices: Any, expected: Iterator[Any]) -> Any:
+    def read(self, indices: object, expected: Iterator[object]) -> Any:
         """Returns the batch with these indices. `expected` yields the indices that will probably follow."""
         self._thread = threading.current_thread()
         if not self._skip_to(indices, expected):
@@ -136,7 +140,7 @@ class Reader:
         self._requested.popleft()
         return batch
 
-    def survey(self, indices: list[Any]) -> list[contrast.Traits]:
+    def survey(self, indices: list[object]) -> list[contrast.Traits]:
         """Reads in another process if the loader does, because a data set may open its files at the first read."""
         own = self._original
         dataset: Any = _SurveyedDataset(own.dataset)
@@ -153,7 +157,7 @@ class Reader:
         if not self._original.persistent_workers:
             self._loader = None
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[object]:
         """Serves the loader as its sampler.
 
         The thread of a prefetcher gets no guesses, because making them is not thread-safe.
@@ -167,7 +171,7 @@ class Reader:
     def __len__(self) -> int:
         return len(self._original)
 
-    def _skip_to(self, indices: Any, expected: Iterator[Any]) -> bool:
+    def _skip_to(self, indices: object, expected: Iterator[object]) -> bool:
         """Drops the batches before these indices. Returns False if the loader has not got the indices."""
         requested = list(self._requested)
         place = next((place for place, other in enumerate(requested) if are_equal(other, indices)), None)
@@ -205,7 +209,7 @@ class Reader:
         self._batches = self._prefetcher(self._loader) if self._prefetcher else iter(self._loader)
 
 
-def _not_requested(expected: Iterator[Any], requested: list[Any]) -> Iterator[Any]:
+def _not_requested(expected: Iterator[object], requested: list[object]) -> Iterator[object]:
     """Leaves out the first expected batches, as far as the loader has got them in this order."""
     rest = iter(requested)
     return itertools.dropwhile(lambda indices: any(are_equal(indices, other) for other in rest), expected)

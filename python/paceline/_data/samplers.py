@@ -9,14 +9,14 @@ import dataclasses
 import itertools
 import math
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import numpy
 import torch
 from torch.utils.data import Sampler, SubsetRandomSampler, WeightedRandomSampler
 
-from paceline._data.generators import Generators, with_samplers
+from paceline._data.generators import Generators, GeneratorState, with_samplers
 
 _KNOWN_PACKAGES = (
     "torch",
@@ -47,12 +47,12 @@ def name_of_adaptive(*sources: object) -> str:
     return ""
 
 
-def copy_batch(batch: Any) -> Any:
+def copy_batch(batch: object) -> object:
     """A sampler may fill the same list or array again for its next batch."""
     return batch.clone() if isinstance(batch, torch.Tensor) else copy.copy(batch)
 
 
-def keys_in(batch: Any) -> list[Any]:
+def keys_in(batch: Any) -> list[int | float | str]:
     """Returns the numbers and texts in a batch of indices, whichever containers and number types it has."""
     if isinstance(batch, (int, float, str)):
         return [batch]
@@ -84,7 +84,9 @@ class SecondPass:
     `batches` must be lazy, because it may draw only from the private generator `states`.
     """
 
-    def __init__(self, batches: Iterator[Any], expected: list[Any], generators: Generators, states: list[Any]) -> None:
+    def __init__(
+        self, batches: Iterator[object], expected: list[object], generators: Generators, states: list[GeneratorState]
+    ) -> None:
         self._batches, self._expected, self._generators, self._states = batches, expected, generators, states
         self._count = 0
 
@@ -92,14 +94,17 @@ class SecondPass:
         """Compares the batches from the last call's `end` up to this one."""
         expected = self._expected[self._count : end]
         self._count += len(expected)
-        is_last = self._count == len(self._expected)  # Then the sampler must have no further batch.
-        return not expected or self._read(len(expected) + is_last) == list(map(keys_in, expected))
+        if not expected:
+            return True
+        is_last = self._count == len(self._expected)
+        count = len(expected) + 1 if is_last else len(expected)  # After the last batch, the sampler must give no more.
+        return self._read(count) == list(map(keys_in, expected))
 
     def finish(self) -> None:
         """Leaves the sampler as the first pass has left it."""
         self._read(None)
 
-    def _read(self, count: int | None) -> list[Any]:
+    def _read(self, count: int | None) -> list[list[int | float | str]]:
         batches = []
         # A sampler may be unable to repeat an epoch.
         with self._generators.preserved(), contextlib.suppress(Exception):
@@ -114,7 +119,7 @@ class SamplerAttributes:
     shuffles.
     """
 
-    def __init__(self, samplers: list[Any]) -> None:
+    def __init__(self, samplers: Sequence[object]) -> None:
         found = with_samplers(*samplers)
         self._own = [
             sampler
@@ -180,7 +185,7 @@ class SamplerAttributes:
         )
 
 
-def _numbers(value: object) -> Any:
+def _numbers(value: object) -> object:
     """Returns a copy of a number, of indices, or of a dictionary of these.
 
     Arrays become lists. Other values give None.
@@ -195,7 +200,7 @@ def _numbers(value: object) -> Any:
     return _indices(value)
 
 
-def _indices(value: object) -> Any:
+def _indices(value: object) -> object:
     if isinstance(value, (numpy.ndarray, torch.Tensor)):
         return value.tolist() if value.ndim == 1 and len(value) and isinstance(value[:1].tolist()[0], int) else None
     if not isinstance(value, list):
@@ -207,7 +212,7 @@ def _indices(value: object) -> Any:
     return list(value) if all(isinstance(field, (int, numpy.integer)) for field in fields) else None
 
 
-def _typed_as(old: Any, value: Any) -> Any:
+def _typed_as(old: object, value: object) -> object:
     """Returns a copy of a result of `_numbers`, with the containers of `old`."""
     if isinstance(value, dict):
         groups = copy.copy(old) if isinstance(old, dict) else {}

@@ -18,13 +18,13 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import torch
-from torch.utils.data import BatchSampler, DataLoader, IterableDataset
+from torch.utils.data import BatchSampler, DataLoader, Dataset, IterableDataset
 
 from paceline._base import watchdog
 from paceline._base.backend import ENDLESS
 from paceline._base.process import logger
 from paceline._data import contrast
-from paceline._data.generators import Generators, mix_seed
+from paceline._data.generators import Generators, GeneratorState, mix_seed
 from paceline._data.order import Seeds, length_of
 from paceline._data.persistence import Processes, persistence_of, take_over
 from paceline._data.prefetcher import loader_inside
@@ -37,6 +37,9 @@ _MIN_WINDOWS, _MAX_WINDOWS, _MAX_BYTES = 3, 256, 128 << 20
 _MAX_EPOCHS = 3  # Epochs that a worker can read again.
 _COMPARED = 8  # Samples that the workers compare.
 _MAX_LIST = 10**5  # A longer list of a data set holds data, and not the order of its files.
+
+_Batch = list[bytes | tuple[object]]  # Each sample is pickled, or is in a tuple if pickling has failed.
+_Values = dict[str, int | list[int]]  # A data set's counters, and the permutations of its lists.
 
 _thread = threading.local()  # A loader's forked processes inherit it.
 
@@ -53,16 +56,16 @@ def is_reading() -> bool:
     return getattr(_thread, "is_reading", False)
 
 
-class _Batches(IterableDataset[Any]):
+class _Batches(IterableDataset[object]):
     def __init__(self, source: Any) -> None:
         # The copy keeps its `__iter__` when the session takes over that of the original.
         self.source = copy.copy(source)
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[object]:
         yield from self.source
 
 
-def wrapped(source: object) -> DataLoader[Any]:
+def wrapped(source: object) -> DataLoader[object]:
     """Returns a loader whose ready-made batches are those of any object that wraps a loader.
 
     That object may read ahead.
@@ -71,7 +74,7 @@ def wrapped(source: object) -> DataLoader[Any]:
 
 
 class _Pickler(pickle.Pickler):
-    def reducer_override(self, obj: Any) -> Any:
+    def reducer_override(self, obj: object) -> Any:
         if type(obj) is not torch.Tensor:
             return NotImplemented
         try:
@@ -80,12 +83,12 @@ class _Pickler(pickle.Pickler):
             return obj.detach().clone().__reduce_ex__(4)  # A view would bring its whole storage.
 
 
-def _pack(samples: list[Any]) -> list[Any]:
+def _pack(samples: list[object]) -> _Batch:
     """Pickles each sample.
 
     So a stream may reuse its buffers, `collate_fn` may change a sample, and no sample holds shared memory.
     """
-    packed: list[Any] = []
+    packed: _Batch = []
     for sample in samples:
         try:
             _Pickler(file := io.BytesIO(), 4).dump(sample)
@@ -95,7 +98,7 @@ def _pack(samples: list[Any]) -> list[Any]:
     return packed
 
 
-def _unpack(samples: list[Any]) -> list[Any]:
+def _unpack(samples: _Batch) -> list[object]:
     # This worker has pickled them itself.
     return [pickle.loads(packed) if isinstance(packed, bytes) else packed[0] for packed in samples]
 
@@ -112,10 +115,10 @@ class _Attributes:
             name: list(value) for name, value in own.items() if type(value) is list and len(value) <= _MAX_LIST
         }
 
-    def numbers(self, dataset: object) -> dict[str, Any]:
+    def numbers(self, dataset: object) -> _Values:
         return {name: value for name, value in getattr(dataset, "__dict__", {}).items() if type(value) is int}
 
-    def read(self, dataset: object) -> dict[str, Any]:
+    def read(self, dataset: object) -> _Values:
         """Returns the numbers, and each list as a permutation, because paths differ between machines."""
         values = self.numbers(dataset)
         for name, first in self._lists.items():
@@ -124,11 +127,12 @@ class _Attributes:
                 values[name] = [places[id(element)] for element in own]
         return values
 
-    def write(self, dataset: object, values: dict[str, Any]) -> None:
+    def write(self, dataset: object, values: _Values) -> None:
         for name, value in values.items():
             if name in self.changed and isinstance(value, int) and is_numeric(getattr(dataset, name, None)):
                 vars(dataset)[name] = value
-            elif isinstance(value, list) and name in self._lists and len(value) == len(first := self._lists[name]):
+            elif isinstance(value, list) and name in self._lists and len(value) == len(self._lists[name]):
+                first = self._lists[name]
                 wanted, own = [first[place] for place in value], vars(dataset).get(name)
                 # The script may share the list.
                 if not isinstance(own, list) or list(map(id, own)) != list(map(id, wanted)):
@@ -136,10 +140,10 @@ class _Attributes:
 
 
 class _Window(NamedTuple):
-    batches: list[Any]
+    batches: list[_Batch]
     size: int  # bytes
-    states: list[Any]  # Generator states after the window.
-    numbers: dict[str, Any]  # The data set's numbers after the window.
+    states: list[GeneratorState]  # Generator states after the window.
+    numbers: _Values  # The data set's numbers after the window.
 
 
 @dataclasses.dataclass
@@ -147,15 +151,15 @@ class _Epoch:
     """Has all that a worker needs to read one loop over the stream from its beginning."""
 
     token: int  # Identifier, equal on two workers that have come here in the same way.
-    states: list[Any]  # Generator states at the start.
+    states: list[GeneratorState]  # Generator states at the start.
     number: int = 0  # Number of earlier epochs in the run.
     skipped: int = 0  # Windows that earlier epochs have taken from the same loop.
     missing: int = 0  # Batches that the short last windows of earlier epochs have lacked.
     earlier_batches: int = 0  # Batches that the run has trained in the earlier loops.
     # Generator states with which the first loop has started persistent processes.
-    first_states: list[Any] | None = None
+    first_states: list[GeneratorState] | None = None
     foreign_seeds: int = 0
-    attributes: dict[str, Any] | None = None  # The data set's attributes at the start.
+    attributes: _Values | None = None  # The data set's attributes at the start.
     label: int | None = None  # Argument of `set_epoch` at the start.
     length: int = ENDLESS  # Batches in the stream, once its end is known.
     end: list[Any] | None = None  # Generator states and attributes at the end of the stream.
@@ -167,13 +171,13 @@ class _Cursor:
     """Reads one epoch forwards."""
 
     key: tuple[int, int]
-    dataset: Any
-    batches: Iterator[Any] | None
-    states: list[Any]
+    dataset: Dataset[object]
+    batches: Iterator[_Batch] | None
+    states: list[GeneratorState]
     count: int = 0  # Windows read.
     windows: collections.deque[_Window] = dataclasses.field(default_factory=collections.deque)  # The latest windows.
     size: int = 0
-    first: list[Any] | None = None  # Batches of the first window, until `begins_alike` has compared them.
+    first: list[_Batch] | None = None  # Batches of the first window, until `begins_alike` has compared them.
 
     def keep(self, window: _Window) -> None:
         if not self.count:
@@ -196,7 +200,7 @@ class Stream(Seeds):
 
     A batch is a list of pickled samples.
 
-    The stream draws from a private copy of the generators, which travels with the replica. It is opened when the first
+    The stream draws from a private copy of the generators, which is sent with the replica. It is opened when the first
     batch of an epoch is needed, so it sees the script's `set_epoch`. Only the samples that this worker trains are
     collated.
 
@@ -211,7 +215,7 @@ class Stream(Seeds):
 
     has_lost_samples = False  # Whether the run has asked for batches that the stream cannot give again.
 
-    def __init__(self, loader: DataLoader[Any], accumulation: int = 1, limit: int | None = None) -> None:
+    def __init__(self, loader: DataLoader[object], accumulation: int = 1, limit: int | None = None) -> None:
         super().__init__(loader)
         # The copy has the class that the script has given it.
         self._original, self._loader = loader, copy.copy(loader)
@@ -231,8 +235,8 @@ class Stream(Seeds):
         self._epochs = collections.deque([_Epoch(0, [])], _MAX_EPOCHS)
         self._cursor: _Cursor | None = None
         self._replay: _Cursor | None = None  # Cursor for the windows that `_cursor` has left behind.
-        self._probes: list[Any] = []  # First batches of two reads with a fixed seed.
-        self._consumed: list[Any] = []  # Batches that the probes took from a stream that can be read only once.
+        self._probes: list[_Batch] = []  # First batches of two reads with a fixed seed.
+        self._consumed: list[_Batch] = []  # Batches that the probes took from a stream that can be read only once.
         self._kept: Processes | None = None  # Persistent processes that `_cursor` reads from.
         self.persistence = persistence_of(
             loader_inside(loader.dataset.source) if isinstance(loader.dataset, _Batches) else loader
@@ -283,14 +287,14 @@ class Stream(Seeds):
         if self.persistence:
             self.persistence.distrust("the script also reads it outside the steps of this training")
 
-    def first_samples(self) -> list[list[Any]]:
+    def first_samples(self) -> list[list[object]]:
         """Returns the first samples of two reads with the same seed. A ready-made batch counts as one sample."""
         return [_unpack(probe[:_COMPARED]) for probe in (self._probes[0], self._probes[-1])]
 
-    def any_batch(self, epoch: int) -> Any:
+    def any_batch(self, epoch: int) -> _Batch:
         return self._probes[0]
 
-    def window(self, index: int) -> list[Any]:
+    def window(self, index: int) -> list[_Batch]:
         """Returns the batches of a step of the epoch, and none after its end.
 
         A negative index names a step of an earlier epoch.
@@ -304,11 +308,11 @@ class Stream(Seeds):
                 return window.batches[:left] if window else []
         return []
 
-    def read(self, batch: Any, expected: object = None) -> Any:
+    def read(self, batch: _Batch, expected: object = None) -> Any:
         """Collates a batch of `window`, or a part of one."""
         return self._loader.collate_fn(_unpack(batch)) if self.batch_size else _unpack(batch)[0]
 
-    def survey(self, samples: list[Any]) -> list[contrast.Traits]:
+    def survey(self, samples: _Batch) -> list[contrast.Traits]:
         return contrast.survey(_unpack([sample])[0] for sample in samples)
 
     def end_epoch(self) -> None:
@@ -381,26 +385,26 @@ class Stream(Seeds):
     def digest(self, epoch: int) -> int:
         return mix_seed(self._epochs[-1].token, self.foreign_seeds)
 
-    def state_dict(self, epoch: int) -> dict[str, Any]:
+    def state_dict(self, epoch: int) -> dict[str, object]:
         own = self._epochs[-1]
+        # A worker that does not read this epoch needs what the data set has after it, or before it.
+        if own.end:
+            attributes = own.end[1]
+        elif own.attributes is None:
+            attributes = self._attributes.read(self._loader.dataset)
+        else:
+            attributes = {}
         return {
             "epochs": [vars(record) for record in self._epochs],
             "foreign_seeds": self.foreign_seeds,
             "shuffles": self.shuffles,
             "changed": sorted(self._attributes.changed),
-            # A worker that does not read this epoch needs what the data set has after it, or before it.
-            "attributes": own.end[1]
-            if own.end
-            else self._attributes.read(self._loader.dataset)
-            if own.attributes is None
-            else {},
+            "attributes": attributes,
         }
 
     def load_state_dict(self, received: dict[str, Any], epoch: int) -> None:
-        own, self._epochs = (
-            self._epochs[-1],
-            collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS),
-        )
+        own = self._epochs[-1]
+        self._epochs = collections.deque((_Epoch(**fields) for fields in received["epochs"]), _MAX_EPOCHS)
         new, self.foreign_seeds = self._epochs[-1], int(received["foreign_seeds"])
         self.shuffles |= bool(received.get("shuffles"))
         self._attributes.changed |= set(map(str, received["changed"]))
@@ -444,7 +448,7 @@ class Stream(Seeds):
             return kept
         return Processes(self._private_loader(self._loader.dataset, is_persistent=True), self.persistence)
 
-    def _open(self, epoch: _Epoch, dataset: Any, processes: Processes | None = None) -> _Cursor:
+    def _open(self, epoch: _Epoch, dataset: Dataset[object], processes: Processes | None = None) -> _Cursor:
         if epoch.attributes is None:
             epoch.attributes, epoch.label = self._attributes.read(dataset), self._label()
         self._attributes.write(dataset, epoch.attributes)
@@ -452,7 +456,7 @@ class Stream(Seeds):
         batches = itertools.chain(self._consumed, watchdog.watched(batches))
         return _Cursor((epoch.token, epoch.foreign_seeds), dataset, batches, self._states_at_start(epoch))
 
-    def _states_at_start(self, epoch: _Epoch) -> list[Any]:
+    def _states_at_start(self, epoch: _Epoch) -> list[GeneratorState]:
         with self._generators.preserved():
             if self.run_seed is None:
                 self._generators.load(epoch.states)
@@ -476,7 +480,7 @@ class Stream(Seeds):
                         cursor.keep(_Window(batches, size, cursor.states, self._attributes.numbers(cursor.dataset)))
         return cursor.windows[index - cursor.count] if index < cursor.count else None
 
-    def _private_loader(self, dataset: Any, is_persistent: bool = False) -> DataLoader[Any]:
+    def _private_loader(self, dataset: Dataset[object], is_persistent: bool = False) -> DataLoader[object]:
         loader = copy.copy(self._loader)
         # DataLoader refuses most changes once it is made.
         vars(loader).update(
@@ -488,7 +492,7 @@ class Stream(Seeds):
             )
         return loader
 
-    def _persistent_batches(self, processes: Processes, epoch: _Epoch) -> Iterator[list[Any]]:
+    def _persistent_batches(self, processes: Processes, epoch: _Epoch) -> Iterator[_Batch]:
         if epoch.number:
             with self._generators.preserved():
                 self._generators.load(epoch.first_states or epoch.states)
@@ -496,18 +500,16 @@ class Stream(Seeds):
         for batch in processes:
             yield batch if self.batch_size else _pack([batch])
 
-    def _batches(self, dataset: Any) -> Iterator[list[Any]]:
+    def _batches(self, dataset: Dataset[object]) -> Iterator[_Batch]:
         unshuffled = self._state_after_seed()
         for batch in self._private_loader(dataset):
             self.shuffles = self.shuffles or not unshuffled.equal(self._generator.get_state())
             yield batch if self.batch_size else _pack([batch])
 
-    def _probe(self) -> list[Any]:
+    def _probe(self) -> list[_Batch]:
         dataset = self._loader.dataset
-        before, samplers = (
-            self._attributes.read(dataset),
-            SamplerAttributes([self._loader.sampler, self._loader.batch_sampler]),
-        )
+        before = self._attributes.read(dataset)
+        samplers = SamplerAttributes([self._loader.sampler, self._loader.batch_sampler])
         with self._labelled(0), self._reading(dataset), samplers.preserved():
             self._generators.seed(0)
             batches = list(itertools.islice(self._batches(dataset), 1))
@@ -515,7 +517,7 @@ class Stream(Seeds):
         return batches
 
     @contextlib.contextmanager
-    def _reading(self, dataset: Any) -> Iterator[None]:
+    def _reading(self, dataset: Dataset[object]) -> Iterator[None]:
         before = self._attributes.numbers(dataset)
         _thread.is_reading = True
         try:

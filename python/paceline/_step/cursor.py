@@ -133,7 +133,7 @@ class Cursor:
     @property
     def slices_batches(self) -> bool:
         """Whether the run may divide one of the script's batches."""
-        return 2 * self._setup.division.least <= self._setup.division.batch_size
+        return 2 * self._setup.division.min_samples <= self._setup.division.batch_size
 
     # ---- from an assignment to a window ----
 
@@ -228,7 +228,7 @@ class Cursor:
         """
         if rule != self.rule:
             self.rule, division = rule, self._setup.division
-            division = dataclasses.replace(division, least=self._rounded_up(division.least))
+            division = dataclasses.replace(division, min_samples=self._rounded_up(division.min_samples))
             self._setup = dataclasses.replace(self._setup, division=division)
 
     def _rounded_up(self, samples: int) -> int:
@@ -339,12 +339,16 @@ class Cursor:
         An audit's readings take no batch statistics, so `min_part` does not limit them.
         """
         division = self._setup.division
-        least = max(division.least, self._rounded_up(self.rule.min_part))
-        return dataclasses.replace(division, least=least, pads_window=self.pads_windows)
+        least = max(division.min_samples, self._rounded_up(self.rule.min_part))
+        return dataclasses.replace(division, min_samples=least, pads_window=self.pads_windows)
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         cutter = self._setup.cutter
-        return cutter.cut(iterations, self._division().least) if cutter.limit and self._setup.can_cut else iterations
+        return (
+            cutter.cut(iterations, self._division().min_samples)
+            if cutter.limit and self._setup.can_cut
+            else iterations
+        )
 
     def _batches_of(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order
@@ -627,7 +631,7 @@ class Cursor:
         span, audited, division = [task.begin, task.end], self._audited_batches(), self._setup.division
         if audited and division.batch_size:  # A small audit must not shrink with a short window.
             samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
-            front = min(samples, max(contrast.FRONT, 3 * division.least))
+            front = min(samples, max(contrast.FRONT, 3 * division.min_samples))
             span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
         iterations = (
             division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0])

@@ -107,7 +107,7 @@ class Setup:
     def checked_batch(self) -> int:
         """Samples of a batch that the run may slice, or 0."""
         size = self.division.batch_size
-        return size if size >= 2 * self.division.least and not self.keeps_batches_whole else 0
+        return size if size >= 2 * self.division.min_samples and not self.keeps_batches_whole else 0
 
     @property
     def seed_offset(self) -> int:
@@ -179,7 +179,7 @@ class Setup:
         whole = max(1, self.division.batch_size)
         is_audited = bool(self.order and optimizers) and not self.settings.policy
         least = whole if self.shares_whole_batches else min(batch_norm.first_min_samples(model, is_audited), whole)
-        division = dataclasses.replace(self.division, least=least)
+        division = dataclasses.replace(self.division, min_samples=least)
         is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
         can_cut = (
             is_simple
@@ -216,7 +216,7 @@ class Setup:
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
         return Enrollment(
             units=division.units,
-            least=division.units if self.keeps_batches_whole and self.settings.policy else division.least,
+            least=division.units if self.keeps_batches_whole and self.settings.policy else division.min_samples,
             grain=self.grain,
             capacity=self._capacity(),
             can_accumulate=self.can_cut,
@@ -278,4 +278,4 @@ class Setup:
                 "and no gradient code",
                 "use split batches",
             )
-        return max(division.least, min(division.units, cutter.limit))
+        return max(division.min_samples, min(division.units, cutter.limit))

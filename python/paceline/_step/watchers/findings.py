@@ -160,7 +160,7 @@ def exit_if_device_failed(setup: Setup, step: Step | None, steps_done: int, erro
 def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
     """Asks for a new process if a smaller share may fit into memory. Any other failure only gets advice."""
     if is_out_of_memory(error):
-        if step and (samples := step.samples_at_once()) > max(setup.division.least, step.window.rule.min_part):
+        if step and (samples := step.samples_at_once()) > max(setup.division.min_samples, step.window.rule.min_part):
             report_out_of_memory(setup.settings, error, samples)
             return True
         logger.warning(

@@ -87,7 +87,7 @@ class NoiseWatch(Watcher):
         if one.weight and division.batch_size and inputs.numel():
             values_per_sample = inputs.numel() / inputs.shape[1] / division.samples_of(one)
             samples = min(batch_norm.min_samples(values_per_sample), division.batch_size)
-            if samples > division.least:
+            if samples > division.min_samples:
                 self._report(Effect.MIN_PART, "batch_norm", "", samples)
 
     def _has_norm(self) -> bool:
