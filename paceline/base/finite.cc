@@ -86,7 +86,7 @@ double sum_of_squares(std::span<const float> values) {
 }
 
 bool copy_finite(std::span<const float> from, std::span<float> to) {
-  PACELINE_CHECK(from.size() == to.size(), "a place for each number");
+  PACELINE_CHECK(from.size() == to.size(), "a place for each value");
 #ifdef __x86_64__
   if (from.size() >= kLarge && __builtin_cpu_supports("avx2")) {
     const std::size_t before = -reinterpret_cast<std::uintptr_t>(to.data()) % 32 / sizeof(float);

@@ -46,7 +46,7 @@ class Checker final : public nlohmann::json_sax<json> {
                    const json::exception& error) override {
     constexpr std::size_t kMaxQuoted = 300;      // The library quotes the last token, however long.
     const std::string_view what = error.what();  // It begins with "[json.exception.NAME] ".
-    problem_ = cat("this is not valid JSON: ", what.substr(what.find(' ') + 1, kMaxQuoted));
+    problem_ = cat("invalid JSON: ", what.substr(what.find(' ') + 1, kMaxQuoted));
     position_ = position;
     return false;
   }

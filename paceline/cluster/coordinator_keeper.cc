@@ -112,7 +112,7 @@ void CoordinatorKeeper::end_if_frozen(const Child& child) {
   if (!suspected_ || turn.now > *suspected_ + kSecondLook + kFrozen) suspected_ = turn.now;
   if (!turn.has_come(*suspected_ + kSecondLook)) return;
   suspected_ = Time::max();
-  turn.notify("the coordinator says nothing any more");
+  turn.notify("the coordinator no longer responds");
   parts_.children.kill(kCoordinator);
 }
 

@@ -223,7 +223,7 @@ Status check(const Request& own, const Request& first) {
   const auto [mine, theirs] = std::ranges::mismatch(own.tensors, first.tensors);
   if (mine != own.tensors.end() && theirs != first.tensors.end()) {
     return differs(cat("its model has '", shown(mine->name), "' of ", mine->size(),
-                       " numbers where the run's has '", shown(theirs->name), "' of ",
+                       " values where the run's has '", shown(theirs->name), "' of ",
                        theirs->size()));
   }
   if (own.tensors.size() != first.tensors.size()) {

@@ -136,7 +136,7 @@ void warn_of_a_slow_link(const std::string& address, double bytes_per_second, do
   const double bytes = sizeof(float) * parameters;
   if (bytes < kLargeBytes || bytes / bytes_per_second < kLongSeconds) return;
   notify(cat("the connection to ", address, " carries about ", fixed(8e-6 * bytes_per_second, 1),
-             " Mbit a second, so the model of ", fixed(1e-6 * bytes, 0), " MB travels for ",
+             " Mbit/s, so sending the model of ", fixed(1e-6 * bytes, 0), " MB takes ",
              fixed(bytes / bytes_per_second, 0),
              " s. If a faster network connects both machines, join with that address"));
 }
@@ -496,8 +496,8 @@ Result<std::string> listen_address(const std::string& given, const char* option)
   const std::string address =
       parse_uint(given) ? cat(os::is_ipv6(host) ? cat("[", host, "]") : host, ":", given) : given;
   if (given.empty() || net::parse_tcp_address(address)) return address;
-  return fail(Code::InvalidArgument, cat("'", given, "' is no [ADDRESS:]PORT"),
-              "write 7077, or 192.168.1.21:7077 for one network card", option);
+  return fail(Code::InvalidArgument, cat("'", given, "' is not a valid [ADDRESS:]PORT"),
+              "write 7077, or 192.168.1.21:7077 for one network interface", option);
 }
 
 Status check_advertised(const std::string& address) {

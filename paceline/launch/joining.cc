@@ -123,8 +123,8 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
 Result<Hosting> join_run(Joining joining, const ScriptArgs& args, const Script& script,
                          const Session& session) {
   if (script.workers == 0) {
-    return fail(Code::InvalidArgument, "only the first machine may have 0 workers",
-                "take 1 or more", "-np");
+    return fail(Code::InvalidArgument, "only the first machine may have 0 workers", "use 1 or more",
+                "-np");
   }
   joining.application.workers = script.workers;
   joining.application.script_sha256 = script.sha256;

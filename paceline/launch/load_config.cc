@@ -64,7 +64,7 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
   constexpr std::uint64_t kMaxShard = protocol::Limits{}.payload_bytes / sizeof(float);
   if (floats / servers >= kMaxShard) {
     return fail(Code::InvalidArgument,
-                cat("a shard of ", floats / servers, " numbers is more than a message holds"),
+                cat("a shard of ", floats / servers, " floats is too large for one message"),
                 cat("set cluster.servers to ", floats / kMaxShard + 1, " or more"),
                 "cluster.servers");
   }
@@ -131,7 +131,7 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   }
   if ((*data)->has_files() && config.data.path.empty() && (*data)->default_path.empty()) {
     return fail(Code::InvalidArgument,
-                cat("no package puts ", (*data)->name, " anywhere, so data.path must be set"),
+                cat("no package installs ", (*data)->name, " anywhere, so data.path must be set"),
                 (*data)->fix, "data.path");
   }
   return {};

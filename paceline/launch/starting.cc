@@ -44,7 +44,7 @@ Result<runtime::NewRun> port_of(const RunArgs& args, const store::RunSpec& confi
   }
   if (config.cluster.workers == 0) {
     return fail(Code::InvalidArgument, "nobody trains with 0 workers",
-                "add --on HOSTS or --open, or take 1 or more", "-np");
+                "add --on HOSTS or --open, or use 1 or more", "-np");
   }
   if (auto ok = check_closed(args, config, scheduler.size); !ok) return fail(ok.error());
   if (scheduler.size > 1) {
@@ -127,7 +127,7 @@ Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const
   args.resume = run.value_or("");
   const auto give_up = [&](Error error) {
     if (error.code != Code::Refused)
-      error.fix = cat("to begin the job anew, delete ", job.path().string());
+      error.fix = cat("to start the job from scratch, delete ", job.path().string());
     return fail(std::move(error));
   };
   if (!args.resume.empty()) {
@@ -138,7 +138,7 @@ Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const
     if (!progress && progress.error().code != Code::NotFound) return give_up(progress.error());
     if (!progress) args.resume.clear();
     notify(progress ? cat("the job goes on from ", checkpoints.string())
-                    : "the job has no checkpoint yet, and begins anew");
+                    : "the job has no checkpoint yet, and starts from scratch");
   }
   // Restarted hosts cannot join a minority, and no new run begins while it waits.
   args.set.insert(args.set.begin(), "cluster.minority_timeout=300");

@@ -87,7 +87,7 @@ Result<JoinToken> parse_join_token(std::string_view text) {
   const bool is_whole = slash != text.npos && slash + 1 < text.size();
   if (!is_whole || !address) {
     // The error does not quote the text, which may be a token with a typo.
-    return fail(Code::InvalidArgument, "this is no ADDRESS:PORT/TOKEN",
+    return fail(Code::InvalidArgument, "expected ADDRESS:PORT/TOKEN",
                 "copy it from the machine on which the run was started");
   }
   return JoinToken{std::string(text.substr(0, slash)), std::string(text.substr(slash + 1))};

@@ -232,7 +232,7 @@ void Connection::abandon() {
 void Connection::check_progress(Clock::time_point limit) {
   if (state_ != State::Up) return;
   if (!outbox_.empty() && written_at_ < limit) {
-    close({Code::Unavailable, "takes no bytes any more"});
+    close({Code::Unavailable, "no longer accepts data"});
   } else if (reader_->mid_frame() && read_at_ < limit) {
     close({Code::Unavailable, "stopped in the middle of a message"});
   }

@@ -35,7 +35,7 @@ Async<Result<Socket>> TcpDialer::dial(Address to) {
   const asio::ip::address ip = endpoints_.front().address();
   const bool is_private = !ip.is_loopback() && scope_of(ip.to_string()) == Scope::Private;
   if (error_ == asio::error::connection_refused) {
-    co_return fail(Code::NotFound, cat("nobody listens at ", to_string(to)),
+    co_return fail(Code::NotFound, cat("nothing listens at ", to_string(to)),
                    cat("is the run live, and is this its port?", is_private ? kWaysIn : ""));
   }
   co_return fail(Code::Unavailable, cat("cannot reach ", to_string(to), ": ", why()),

@@ -103,7 +103,7 @@ TEST_F(GatewayTest, EachTroubleHasItsOwnSentence) {
     EXPECT_EQ(answer.error().code, code) << answer.error().what;
     return answer.error().what;
   };
-  EXPECT_EQ(why("localhost:1", Code::NotFound), "nobody listens at localhost:1");
+  EXPECT_EQ(why("localhost:1", Code::NotFound), "nothing listens at localhost:1");
   EXPECT_THAT(why("no-such-host.invalid:1", Code::Unavailable), HasSubstr("cannot be found"));
   asio::io_context io;  // A closed connection says nothing about the token.
   asio::ip::tcp::acceptor closes(io, {asio::ip::address_v4::loopback(), 0});

@@ -56,14 +56,14 @@ Async<Status> TlsSocket::connect(std::string address, Proof wanted) {
   session_.begin(/*as_client=*/true, wanted.token);
   const ErrorCode error = co_await shake_hands();
   if (!wanted.token.empty() && TlsSession::is_wrong_token(error)) {
-    co_return fail(Code::Refused, cat("whoever listens at ", address, " does not know this token"),
+    co_return fail(Code::Refused, cat("the process at ", address, " does not know this token"),
                    "copy the whole line from the machine on which the run was started");
   }
   // A forwarder accepts connections and closes them again while nothing listens behind it.
   if (error) co_return fail(no_answer(address, tls_error(error)));
   const Proof proven = proof();
   if (proven.token != wanted.token) {
-    co_return fail(Code::Unavailable, cat("whoever listens at ", address, " is in no run yet"),
+    co_return fail(Code::Unavailable, cat("the process at ", address, " is in no run yet"),
                    "is that Paceline's port?");
   }
   if (!wanted.key.empty() && proven.key != wanted.key) {

@@ -48,7 +48,7 @@ protocol::Nonce fresh_nonce() {
 Result<Address> parse_unix_address(const std::string& text) {
   auto address = parse_address(text);
   if (!address || address->kind == Address::Kind::Unix) return address;
-  return fail(Code::InvalidArgument, cat(text, " is no Unix socket"), "write unix:PATH");
+  return fail(Code::InvalidArgument, cat(text, " is not a Unix socket"), "write unix:PATH");
 }
 
 }  // namespace
@@ -304,7 +304,7 @@ void Transport::Impl::disconnect(NodeId peer) {
   if (gone.dialer) stop_dialing(*gone.dialer);
   if (gone.link && gone.link->up()) {
     leaving_.emplace(gone.link->id(), gone.link);
-    gone.link->leave({Code::Cancelled, "is not wanted any more"});
+    gone.link->leave({Code::Cancelled, "is no longer needed"});
   }
 }
 

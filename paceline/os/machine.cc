@@ -81,7 +81,7 @@ Duration time_slept() {
 
 Status draw_random(std::span<std::byte> bytes) {
   if (getentropy(bytes.data(), bytes.size()) == 0) return {};
-  return fail(Code::Refused, "the machine gives no random numbers");
+  return fail(Code::Refused, "the system provides no random numbers");
 }
 
 std::uint64_t raise_file_limit(std::uint64_t wanted) {

@@ -42,7 +42,7 @@ Result<std::string> read_secret(const std::filesystem::path& path) {
                 "check its disk, and try again", path.string());
   }
   if (size < 0) {
-    return fail(Code::Refused, "this is no file of yours",
+    return fail(Code::Refused, "this is not a file that you own",
                 "remove it, or set run.dir to a folder of your own", path.string());
   }
   secret.resize(static_cast<std::size_t>(size));

@@ -56,7 +56,8 @@ T whole(const ordered_json& json) {
     const auto value = json.get<std::int64_t>();
     if (std::in_range<T>(value)) return static_cast<T>(value);
   }
-  throw ordered_json::other_error::create(500, cat(json.dump(), " is no number that fits"), &json);
+  throw ordered_json::other_error::create(
+      500, cat(json.dump(), " is not a number in the valid range"), &json);
 }
 
 PushId push_of(const ordered_json& json) {

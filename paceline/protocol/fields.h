@@ -18,7 +18,7 @@
 // applies a validate() of validate.h, or one in the struct's own namespace.
 namespace paceline::protocol {
 
-static_assert(std::endian::native == std::endian::little, "floats travel as they lie in memory");
+static_assert(std::endian::native == std::endian::little, "floats are sent in their memory layout");
 
 // A varint has seven bits in each byte, lowest first. The high bit says that another byte follows.
 inline constexpr std::uint64_t kVarintMore = 0x80;

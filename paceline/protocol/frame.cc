@@ -48,7 +48,7 @@ std::array<std::byte, kFrameHeaderBytes> encode_header(const FrameHeader& header
 Result<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes,
                                   const Limits& limits, std::uint64_t model_floats) {
   if (detail::load<std::uint32_t>(bytes, 0) != kMagic) {
-    return fail(Code::Corruption, "bytes that are no frame (wrong magic)");
+    return fail(Code::Corruption, "bytes that are not a frame (wrong magic)");
   }
   const auto flags = detail::load<std::uint16_t>(bytes, 6);
   const FrameHeader header{detail::load<std::uint16_t>(bytes, 4),

@@ -204,7 +204,7 @@ Error Handshake::refused_by_peer(std::uint32_t reply) const {
   const std::string who = to_string(peer_);
   switch (static_cast<Reply>(reply)) {
     case Reply::WrongSecret:
-      return {Code::Refused, cat(who, " refused this process: its secret of the job is another"),
+      return {Code::Refused, cat(who, " refused this process: it has a different job secret"),
               "start all processes with the same secret"};
     case Reply::WrongJob:
       return {Code::Refused, cat(who, " refused this process: it belongs to another job")};

@@ -62,7 +62,7 @@ class Download {
         std::clamp(grows ? 2 * piece_bytes_ : piece_bytes_ / 2, kSmallestPiece, kLargestPiece);
     if (answer->starts_with(kPieceMark)) return answer;
     const auto refused = parse_answer(*answer);
-    if (refused) return fail(Code::Corruption, "its answer makes no sense");
+    if (refused) return fail(Code::Corruption, "its answer is invalid");
     const bool may_pass = refused.error().code != Code::InvalidArgument;
     return fail(may_pass ? Code::Unavailable : Code::NotFound, refused.error().what);
   }

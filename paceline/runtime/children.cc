@@ -80,7 +80,7 @@ std::string ExitReport::cause(os::Ending how, const std::string& log) const {
   if (how.signal != 0)
     text = cat("killed by signal ", how.signal, " (", os::signal_name(how.signal), ")");
   if (out_of_memory_ && how.signal == SIGKILL) {
-    text += "; the kernel killed for want of memory meanwhile (see `dmesg`)";
+    text += "; the kernel killed a process for lack of memory meanwhile (see `dmesg`)";
   } else if (out_of_memory_) {
     return cat("it ran out of memory with ", *out_of_memory_, " samples at once");
   }

@@ -240,7 +240,7 @@ Result<net::Identity> read_owner_key(const std::filesystem::path& file) {
   if (!text) return fail(text.error());
   auto key = net::Identity::parse(trim(*text));
   if (key) return key;
-  return fail(Code::InvalidArgument, "this is no owner's key",
+  return fail(Code::InvalidArgument, "this is not an owner's key",
               "copy owner.key from the run's folder on the machine that has started the run",
               file.string());
 }

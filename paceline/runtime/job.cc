@@ -104,7 +104,7 @@ void replace_null_with_nan(json& value) {
 template <typename T>
 Result<T> parse_line(std::string_view line, const JsonLimits& limits = kLocalJson) {
   const auto refuse = [](std::string_view why) {
-    return fail(Code::Corruption, cat("this is no line of a run's process: ", why),
+    return fail(Code::Corruption, cat("invalid job line for a run's process: ", why),
                 "`paceline train` starts these programs");
   };
   auto value = parse_json<json>(line, limits);

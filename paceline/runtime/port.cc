@@ -34,7 +34,7 @@ Result<std::shared_ptr<Port>> Port::open(const std::vector<std::string>& address
   auto port = std::make_shared<Port>();
   port->identity_ = std::move(*identity);
   port->sockets_ = std::move(*sockets);
-  Result<std::unique_ptr<net::Gateway>> gateway = fail(Code::Refused, "the machine gives no pipe");
+  Result<std::unique_ptr<net::Gateway>> gateway = fail(Code::Refused, "cannot create a pipe");
   for (const std::string& address : addresses) {
     if (port->inbox_.fd() < 0) break;
     os::without_signals(

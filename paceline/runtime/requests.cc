@@ -166,7 +166,7 @@ Result<Json> parse_answer(std::string_view text) {
   Json json = parse_json_or_null(text, kPeerJson);
   if (!json.is_object() ||
       (json.contains("redirect") && port_of(report::text(json, "redirect")) == 0)) {
-    return fail(Code::Corruption, "the run's answer makes no sense",
+    return fail(Code::Corruption, "the run's answer is invalid",
                 "install the same version of Paceline on both machines");
   }
   if (!json.contains("refusal")) return json;
@@ -194,7 +194,7 @@ Result<Welcome> parse_welcome(const Json& answer) {
   const auto message = core::agent::decode(bytes_of_hex(text(answer, "map")));
   const auto* committed = message ? std::get_if<core::agent::Latest>(&*message) : nullptr;
   if (!secret || committed == nullptr) {
-    return fail(Code::Corruption, "the run's welcome makes no sense",
+    return fail(Code::Corruption, "the run's welcome message is invalid",
                 "install the same version of Paceline on both machines");
   }
   constexpr std::size_t kMaxFileName = 255;
@@ -229,7 +229,7 @@ Result<std::string> advertised_address(const std::string& given, std::uint16_t p
   for (const std::string& address : {given, cat(given, ":", port), tcp_address(given, port)}) {
     if (port_of(address) != 0) return address;
   }
-  return fail(Code::InvalidArgument, cat("\"", given, "\" is no address"),
+  return fail(Code::InvalidArgument, cat("\"", given, "\" is not a valid address"),
               "write HOST or HOST:PORT, such as 203.0.113.7:7077", "--advertise");
 }
 

@@ -48,9 +48,10 @@ Status Saver::operator()(const core::Save& save) {
     }
     if (!is_last) return fail(path.error());
     if (tries == 0) {
-      log_(core::Level::Warning, cat("no other place takes the model either; trying again ",
-                                     is_stopped ? cat("for up to ", config_.run.save_timeout, " s")
-                                                : "until it works (Ctrl+C twice: give it up)"));
+      log_(core::Level::Warning,
+           cat("the model cannot be saved anywhere else either; trying again ",
+               is_stopped ? cat("for up to ", config_.run.save_timeout, " s")
+                          : "until it works (Ctrl+C twice: give it up)"));
     }
     if (is_stopped && Clock::now() >= until) return fail(path.error());
     std::this_thread::sleep_for(kSaveAgain);  // The loop goes on meanwhile.
@@ -89,7 +90,7 @@ Result<std::filesystem::path> Saver::write_elsewhere(const core::Save& save) {
     }
     std::filesystem::remove_all(other.path, error);
   }
-  return fail(Code::Refused, "no place takes the model");
+  return fail(Code::Refused, "the model cannot be saved anywhere");
 }
 
 std::string Saver::room() const {

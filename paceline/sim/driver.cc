@@ -64,7 +64,7 @@ void Driver::take_end() {
 }
 
 void Driver::give_up(const std::string& why) {
-  if (is_checked_) return fail(cat("promise 5: ", why));
+  if (is_checked_) return fail(cat("invariant 5: ", why));
   result_.endless = why;
 }
 

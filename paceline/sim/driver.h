@@ -15,7 +15,7 @@
 namespace paceline::sim {
 
 inline constexpr Duration kDeathNoticed = std::chrono::milliseconds(5);
-inline constexpr const char* kNoEnd = "promise 5: nothing is left to happen, and no end";
+inline constexpr const char* kNoEnd = "invariant 5: nothing is left to happen, and no end";
 
 // The part of a process that the Driver knows. Each engine adds its roles.
 struct ProcessState {

@@ -243,7 +243,7 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
   std::size_t have = 0;
   for (const core::Checkpoint::Shard& shard : checkpoint.shards) have += shard.parameters().size();
   if (have != at) {
-    return fail(Code::InvalidArgument, cat("the model has ", at, " numbers, ", have, " came"));
+    return fail(Code::InvalidArgument, cat("expected ", at, " values for the model, got ", have));
   }
   for (std::size_t v = 1; have > 0 && v < checkpoint.shards.front().vectors(); ++v) {
     entries.state.push_back({cat("optimizer.", v), &kFloat, {at}, v, 0, at, nullptr});
@@ -259,7 +259,7 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
 
 Result<SavedModel> parse_model(const std::string& path, Payload file) {
   SavedModel model{.tensors = {}, .file = std::move(file)};
-  const auto damaged = fail(Code::Corruption, "this is no whole safetensors file", {}, path);
+  const auto damaged = fail(Code::Corruption, "invalid or truncated safetensors file", {}, path);
   const std::span<const std::byte> bytes = model.file->bytes();
   std::uint64_t length = 0;
   if (bytes.size() < sizeof length) return damaged;
@@ -340,8 +340,7 @@ Result<SavedModel> read_checked(const fs::path& path, const Manifest::File& writ
   Sha256 hash;
   read_in_slices(*file, [&](std::span<const std::byte> bytes) { hash.update(bytes); });
   if (size_of(*file) != written.bytes || hash.hex() != written.sha256) {
-    return fail(Code::Corruption, "this file is not what it was when it was written", {},
-                path.string());
+    return fail(Code::Corruption, "this file has changed since it was written", {}, path.string());
   }
   return parse_model(path.string(), std::move(*file));
 }

@@ -35,7 +35,7 @@ void each_key(C& config, const Visit& visit) {
   constexpr Limits kName{1};
   constexpr Limits kAbove0{0, kNoLimit, true};
   constexpr Limits kSeconds{0, 1e6, true};
-  visit(Key{"run.seed", "Seeds the first parameters, the order of the samples and dropout."},
+  visit(Key{"run.seed", "Seeds the initial parameters, the order of the samples and dropout."},
         run.seed);
   visit(Key{"run.dir", "Folder in which each run makes its own folder.", kName}, run.dir);
   visit(Key{"run.save_timeout",
@@ -43,11 +43,11 @@ void each_key(C& config, const Visit& visit) {
             "succeeds.",
             kSeconds},
         run.save_timeout);
-  visit(Key{"run.resume", "Name of the run to go on from. `--resume` sets it."}, run.resume);
+  visit(Key{"run.resume", "Name of the run to resume. `--resume` sets it."}, run.resume);
   visit(Key{"run.id", "Id of a script's run in W&B. `--resume` keeps it. Empty: a random one."},
         run.id);
   visit(Key{"run.checkpoint_every",
-            "Least seconds between two checkpoints. 0: only at the end.",
+            "Minimum seconds between two checkpoints. 0: only at the end.",
             {0, 1e9}},
         run.checkpoint_every);
   visit(Key{"run.checkpoint_every_samples",
@@ -108,7 +108,7 @@ void each_key(C& config, const Visit& visit) {
         optimizer.lr);
   visit(Key{"optimizer.momentum", "sgd: at least 0, less than 1.", {}, is_sgd},
         optimizer.config.momentum);
-  visit(Key{"optimizer.nesterov", "sgd: looks ahead along the momentum.", {}, is_sgd},
+  visit(Key{"optimizer.nesterov", "sgd: uses Nesterov momentum.", {}, is_sgd},
         optimizer.config.nesterov);
   visit(Key{"optimizer.weight_decay", "Weight decay, as in PyTorch."},
         optimizer.config.weight_decay);
@@ -116,23 +116,26 @@ void each_key(C& config, const Visit& visit) {
         optimizer.config.beta1);
   visit(Key{"optimizer.beta2", "adam, adamw: decay of the mean square.", {}, !is_sgd},
         optimizer.config.beta2);
-  visit(Key{"optimizer.eps", "adam, adamw: added to the root.", {}, !is_sgd}, optimizer.config.eps);
+  visit(Key{"optimizer.eps", "adam, adamw: term added to the denominator.", {}, !is_sgd},
+        optimizer.config.eps);
   visit(Key{"optimizer.lr_scale",
-            "`per_sample`: scales the rate of an update by its share of a superstep's samples. "
-            "`per_update`: each update has the full rate."},
+            "`per_sample`: scales the learning rate of an update by its share of a superstep's "
+            "samples. `per_update`: each update has the full learning rate."},
         optimizer.lr_scale);
   visit(Key{"optimizer.momentum_scale",
-            "`backdated` corrects sgd and adam for late and partial updates, and cools late ones "
-            "down at the end. `none` does neither."},
+            "`backdated` corrects sgd and adam for stale and partial updates, and lowers the "
+            "learning rate of stale ones at the end. `none` does neither."},
         optimizer.momentum_scale);
   visit(Key{"optimizer.schedule.name", "constant, step or cosine."}, optimizer.schedule.name);
-  visit(
-      Key{"optimizer.schedule.at", "step: shares of the budget where the rate falls.", {}, is_step},
-      optimizer.schedule.at);
-  visit(Key{"optimizer.schedule.factor", "step: factor of each fall.", kAbove0, is_step},
+  visit(Key{"optimizer.schedule.at",
+            "step: shares of the budget where the learning rate falls.",
+            {},
+            is_step},
+        optimizer.schedule.at);
+  visit(Key{"optimizer.schedule.factor", "step: factor of each decay.", kAbove0, is_step},
         optimizer.schedule.factor);
   visit(Key{"optimizer.schedule.warmup",
-            "Share of the budget over which the rate rises, from a tenth."},
+            "Share of the budget over which the learning rate rises, from a tenth."},
         optimizer.schedule.warmup);
   visit(Key{"sync.policy",
             "One of `paceline list policies`. It picks the parameter server. Empty: lockstep."},
@@ -141,21 +144,23 @@ void each_key(C& config, const Visit& visit) {
             "Scripts. `on`: the workers divide each batch. `off`: each batch stays whole. "
             "`auto`: the run chooses."},
         sync.split_batches);
-  visit(
-      Key{"sync.merge", "Lockstep: the workers merge compressed changes, and make no exact steps."},
-      sync.merge);
+  visit(Key{"sync.merge", "Lockstep: local SGD with compression instead of synchronous steps."},
+        sync.merge);
   visit(Key{"sync.force_sharing",
-            "Lockstep, for tests: all workers share exact steps, even if that is slower."},
+            "Lockstep, for tests: all workers share synchronous steps, even if that is slower."},
         sync.force_sharing);
   visit(Key{"sync.compression",
-            "Lockstep: how exact steps send 16-bit gradients, as `bf16` (if unset) or `float32`. "
-            "Parameter server: `int4`, `int8` or `float32` on all links. If unset, asynchronous "
-            "policies use `int4` on slow links."},
+            "Lockstep: how synchronous steps send 16-bit gradients, as `bf16` (if unset) or "
+            "`float32`. Parameter server: `int4`, `int8` or `float32` on all links. If unset, "
+            "asynchronous policies use `int4` on slow links."},
         sync.compression);
-  visit(Key{"sync.take_over",
-            "Lockstep: other workers take the part of a late one. `false`: they wait for it."},
-        sync.take_over);
-  visit(Key{"sync.exact", "Lockstep: no small errors for speed."}, sync.exact);
+  visit(
+      Key{"sync.take_over",
+          "Lockstep: other workers take over the part of a straggler. `false`: they wait for it."},
+      sync.take_over);
+  visit(Key{"sync.exact",
+            "Lockstep: turns off approximations, such as dividing a loss that couples samples."},
+        sync.exact);
   visit(Key{"sync.exchange",
             "Lockstep: the route of exact gradients. `collective`: NCCL or Gloo, without "
             "encryption. `tls`: Paceline's own links. `auto`: the first where DDP would use it."},
@@ -176,7 +181,7 @@ void each_key(C& config, const Visit& visit) {
             {1, core::agent::kMaxServerHosts}},
         cluster.server_hosts);
   visit(Key{"cluster.step_floor_ms",
-            "Imitates slow machines: each worker's least milliseconds for a whole batch.",
+            "Emulates slow machines: each worker's minimum milliseconds for a whole batch.",
             {0, 3.6e6}},
         cluster.step_floor_ms);
   visit(

@@ -175,7 +175,7 @@ Status write_file(const fs::path& name, std::string_view content) {
   std::error_code unknown;
   if (const auto there = fs::status(name, unknown);
       fs::exists(there) && !fs::is_regular_file(there)) {
-    return refused(name, "this is there, and no file", "name another");
+    return refused(name, "this path exists, and is not a file", "name another");
   }
   const auto followed = os::follow_own_links(name);
   if (!followed) return fail(followed.error());
@@ -235,8 +235,8 @@ Result<std::vector<fs::path>> list_folder(const fs::path& folder) {
 Result<std::vector<RunFolder>> list_runs(const fs::path& dir) {
   std::error_code error;
   if (fs::exists(dir, error) && !fs::is_directory(dir, error)) {
-    return fail(Code::InvalidArgument, "this is no folder", "give the folder of runs: --dir runs",
-                dir.string());
+    return fail(Code::InvalidArgument, "this is not a folder",
+                "give the folder of runs: --dir runs", dir.string());
   }
   const auto paths = list_folder(dir);
   if (!paths) return fail(paths.error());

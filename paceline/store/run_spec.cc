@@ -125,7 +125,7 @@ template <typename T>
 std::string_view type_of(const T&) {
   using Type = typename Held<T>::Type;
   if (std::same_as<Type, bool>) return "true or false";
-  if (std::integral<Type>) return "a whole number";
+  if (std::integral<Type>) return "an integer";
   if (std::floating_point<Type>) return "a number";
   return std::same_as<Type, std::string> || std::is_enum_v<Type> ? "text" : "a list of numbers";
 }
@@ -133,8 +133,8 @@ std::string_view type_of_node(const toml::node& node) {
   if (node.is_table()) return "a section";
   if (node.is_array()) return "a list";
   if (node.is_string()) return "text";
-  if (node.is_integer()) return "a whole number";
-  if (node.is_floating_point()) return "a number with a point";
+  if (node.is_integer()) return "an integer";
+  if (node.is_floating_point()) return "a float";
   return node.is_boolean() ? "true or false" : "a date or a time";
 }
 
@@ -343,7 +343,7 @@ Status Reader::read_file(std::string_view text) {
   }
   const toml::parse_result parsed = toml::parse(text);
   if (parsed) return take_table("", parsed.table());
-  return wrong(cat("this is no TOML: ", parsed.error().description()), "see https://toml.io",
+  return wrong(cat("invalid TOML: ", parsed.error().description()), "see https://toml.io",
                cat(name_, ":", parsed.error().source().begin.line));
 }
 
@@ -358,7 +358,7 @@ Status Reader::read_override(const Override& override) {
       (wants_text && !parsed.table().get("value")->is_string())) {
     parsed = toml::parse(cat("value = ", print(override.value)));
     if (parsed.table().get("value")->value_or("") != override.value) {
-      return wrong("the value is no text", "give UTF-8", option_);
+      return wrong("the value is not valid text", "give UTF-8", option_);
     }
   }
   if (auto ok = take(override.key, *parsed.table().get("value")); !ok) return ok;
@@ -394,7 +394,7 @@ Status check_train(const RunSpec& config) {
     return wrong("train.samples and train.epochs are both set", "keep one of them", "train.epochs");
   }
   if (train.samples == 0 && config.model.program.empty()) {
-    return wrong("train.samples = 0 has no end", "give a whole number from 1 on", "train.samples");
+    return wrong("train.samples = 0 has no end", "give a positive integer", "train.samples");
   }
   if (config.is_script() && train.batch_size != 1) {
     return wrong("train.batch_size must be 1 for a script",
@@ -431,7 +431,7 @@ Status check_parameter_server(const RunSpec& config) {
     return lacks("split batches", "sync.split_batches");
   if (!given.take_over) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
-  if (given.exact) return lacks("exact steps", "sync.exact");
+  if (given.exact) return lacks("exact gradients", "sync.exact");
   if (given.compression == Compression::BFloat16)
     return lacks("bf16 compression", "sync.compression");
   if (!has_code || given.policy == "bsp") return {};
@@ -468,19 +468,19 @@ Status check_lockstep(const RunSpec& config) {
 Status check_cluster(const RunSpec& config) {
   const RunSpec::Cluster& cluster = config.cluster;
   if (cluster.workers == 0 && !config.is_script()) {
-    return wrong("cluster.workers = 0 is not possible", "give a whole number from 1",
+    return wrong("cluster.workers = 0 is not possible", "give a positive integer",
                  "cluster.workers");
   }
   if (const auto size = cluster.step_floor_ms.size(); size != 0 && size != cluster.workers) {
     return wrong(
         cat("cluster.step_floor_ms has ", size, " numbers for ", cluster.workers, " workers"),
-        "give one a worker, or none", "cluster.step_floor_ms");
+        "give one per worker, or none", "cluster.step_floor_ms");
   }
   for (const std::string_view topic : split(cluster.accept_difference, ',')) {
     if (topic.empty() || std::ranges::count(core::kTopics, topic) > 0) continue;
     const std::vector<std::string> topics(core::kTopics.begin(), core::kTopics.end());
     return wrong(cat("the run compares nothing that is called '", topic, "'"),
-                 cat("take some of these: ", join(topics, ",")), "cluster.accept_difference");
+                 cat("use some of these: ", join(topics, ",")), "cluster.accept_difference");
   }
   return {};
 }

@@ -207,7 +207,7 @@ Duration step_floor(const RunSpec& config, WorkerId worker);
 // A KeyDoc describes one key, and its value in a spec.
 struct KeyDoc {
   std::string key;    // "train.batch_size"
-  std::string type;   // "whole number"
+  std::string type;   // "an integer"
   std::string value;  // Valid TOML and JSON. Empty if the key is not set.
   std::string doc;
 };

@@ -111,22 +111,21 @@ TEST(RunSpecTest, ErrorsNameLineAndWayOut) {
       HasSubstr("demo.toml:4: there is no key 'cluster.wokers'; did you mean cluster.workers?"));
   EXPECT_THAT(in_line_3("[cluster]\nlr = 3"), HasSubstr("did you mean optimizer.lr?"));
   EXPECT_THAT(in_line_3("[cluster]\nxyzzyx = 3"), HasSubstr("paceline check --keys"));
-  EXPECT_THAT(
-      in_line_3("cluster.workers = \"four\""),
-      HasSubstr("demo.toml:3: cluster.workers is text; give a whole number from 0 to 10000"));
-  EXPECT_THAT(in_line_3("cluster.workers = 2.5"), HasSubstr("is a number with a point"));
+  EXPECT_THAT(in_line_3("cluster.workers = \"four\""),
+              HasSubstr("demo.toml:3: cluster.workers is text; give an integer from 0 to 10000"));
+  EXPECT_THAT(in_line_3("cluster.workers = 2.5"), HasSubstr("is a float"));
   EXPECT_THAT(
       in_line_3("cluster.workers = 0"),
-      HasSubstr("demo.toml:3: cluster.workers = 0 is not possible; give a whole number from 1"));
+      HasSubstr("demo.toml:3: cluster.workers = 0 is not possible; give a positive integer"));
   EXPECT_THAT(in_line_3("cluster.workers = -1"), HasSubstr("demo.toml:3: cluster.workers"));
   EXPECT_THAT(in_line_3("cluster.workers = 4294967297"),
               HasSubstr("cluster.workers is out of range"));
   EXPECT_THAT(in_line_3("run.seed = -1"),
-              HasSubstr("demo.toml:3: run.seed is out of range; give a whole number from 0 to"));
-  EXPECT_THAT(in_line_3("cluster = 3"), HasSubstr("cluster is a section, not a whole number"));
+              HasSubstr("demo.toml:3: run.seed is out of range; give an integer from 0 to"));
+  EXPECT_THAT(in_line_3("cluster = 3"), HasSubstr("cluster is a section, not an integer"));
   EXPECT_THAT(in_line_3("[[cluster]]"), HasSubstr("cluster is a section, not a list"));
-  EXPECT_THAT(in_line_3("run.seed = 1\nrun.seed = 2"), HasSubstr("demo.toml:4: this is no TOML"));
-  EXPECT_THAT(in_line_3("[run"), HasSubstr("demo.toml:3: this is no TOML"));
+  EXPECT_THAT(in_line_3("run.seed = 1\nrun.seed = 2"), HasSubstr("demo.toml:4: invalid TOML"));
+  EXPECT_THAT(in_line_3("[run"), HasSubstr("demo.toml:3: invalid TOML"));
   EXPECT_THAT(in_line_3("run.dir = \"\""), HasSubstr("run.dir"));
   EXPECT_THAT(in_line_3("optimizer.lr = nan"), HasSubstr("optimizer.lr"));
   EXPECT_THAT(in_line_3("optimizer.momentum = inf"),
@@ -154,10 +153,9 @@ TEST(RunSpecTest, WhatCannotBeTogetherIsAnError) {
               HasSubstr("a step schedule needs"));
   EXPECT_THAT(with("[optimizer]\nschedule = \"cosine\""), HasSubstr("write schedule = { name"));
   EXPECT_THAT(with("[optimizer]\nlr_scale = \"per_push\""), HasSubstr("demo.toml:4: \"per_push\""));
-  EXPECT_THAT(
-      with("[optimizer]\nmomentum_scale = \"backdate\""),
-      HasSubstr(
-          "demo.toml:4: \"backdate\" is no scale of the momentum; did you mean \"backdated\"?"));
+  EXPECT_THAT(with("[optimizer]\nmomentum_scale = \"backdate\""),
+              HasSubstr("demo.toml:4: \"backdate\" is not a known scale of the momentum; did you "
+                        "mean \"backdated\"?"));
   EXPECT_THAT(with("[sync]\npolicy = \"dssp:5-3\""), HasSubstr("demo.toml:4: policy 'dssp:5-3'"));
   EXPECT_THAT(with("[sync]\npolicy = \"elastic_bps\""),
               AllOf(HasSubstr("demo.toml:4: "), HasSubstr("elastic_bsp")));
@@ -243,7 +241,8 @@ TEST(RunSpecTest, ErrorsOfOptionsNameTheOption) {
       << "one option sets one key";
   EXPECT_THAT(with(set("cluster.worker=3")), HasSubstr("did you mean cluster.workers?"));
   EXPECT_THAT(with(set("cluster.workers=")), HasSubstr("--set cluster.workers: "));
-  EXPECT_THAT(with(set("run.dir=\xff\xfe")), HasSubstr("--set run.dir: the value is no text"));
+  EXPECT_THAT(with(set("run.dir=\xff\xfe")),
+              HasSubstr("--set run.dir: the value is not valid text"));
   EXPECT_THAT(with(set("cluster=3")), HasSubstr("--set cluster: cluster is a section"));
   EXPECT_THAT(to_string(parse_override("train.samples").error()), HasSubstr("--set key=value"));
   EXPECT_THAT(to_string(parse_override("=3").error()), HasSubstr("--set key=value"));
@@ -407,7 +406,7 @@ TEST(RunSpecTest, TheTableOfKeysHasEachOnceWithItsDefault) {
     EXPECT_TRUE(key.doc.ends_with('.')) << key.key;
   }
   const std::string table = config_keys_markdown();
-  EXPECT_THAT(table, HasSubstr("| `train.samples` | a whole number | scripts: `0` | "));
+  EXPECT_THAT(table, HasSubstr("| `train.samples` | an integer | scripts: `0` | "));
   EXPECT_THAT(table, HasSubstr("| `cluster.start_timeout` | a number | `600`; scripts: `7200` | "));
   EXPECT_THAT(table, HasSubstr("| `optimizer.beta1` | a number | `0.9` | "));
 }
@@ -423,7 +422,7 @@ TEST(RunSpecFromAPeer, CannotOverflowTheStack) {
 }
 
 TEST(RunSpecFromAPeer, MayHaveAnyLetterAnywhere) {
-  EXPECT_THAT(error_of("\u00e9 = 1"), HasSubstr("no TOML"));
+  EXPECT_THAT(error_of("\u00e9 = 1"), HasSubstr("invalid TOML"));
   EXPECT_THAT(error_of("'\u00e9' = 1"), HasSubstr("\u00e9"));
 }
 

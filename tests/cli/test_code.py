@@ -329,7 +329,7 @@ REFUSED = [
     (("lowrank(frc:s=1)", "-n", 6, "--shape", "90,80", "--rank", 0), "--rank", "from 1"),
     (("grouped:s=1", "-n", 6, "--shape", ""), "--shape", "--help"),
     (("grouped:s=1", "-n", 6, "--dump", ""), "--dump", "--help"),
-    (("frc:s=5", "-n", 4), "--scheme", "take s below 4"),
+    (("frc:s=5", "-n", 4), "--scheme", "use s below 4"),
     (("frc", "-n", 6, "-s", 1, "-d", 3), "--scheme", "leave d out"),
     (("ye_abbe:s=3,d=200", "-n", 400), "--scheme", "fewer workers"),
     (("grouped:s=1", "-n", 6, "--size", 4000000000, "--dump", "d"), "--dump", "--size"),

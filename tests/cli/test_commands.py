@@ -165,7 +165,7 @@ def test_a_wrong_command_line(refused, words):
             ["join", "host:1/token", "--no-listen", "--listen", "7077"],
             "--no-listen: a machine that does not listen has no address",
         ),
-        (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is no [ADDRESS:]PORT"),
+        (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is not a valid [ADDRESS:]PORT"),
         (["join", "host:1/token", "--advertise", "0.0.0.0:7077"], "--advertise: other machines cannot dial"),
         (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),
         (["run", "--env", "HOME", "train.py"], "are only for SSH"),
@@ -175,7 +175,7 @@ def test_a_wrong_command_line(refused, words):
         (["run", "a.toml"], "type: paceline train a.toml"),
         (["train", "a.py"], "type: paceline run a.py"),
         (["train", "a.csv"], "type: paceline train --data a.csv"),
-        (["status", "-"], "this is no ADDRESS:PORT/TOKEN"),
+        (["status", "-"], "expected ADDRESS:PORT/TOKEN"),
     ],
 )
 def test_a_wrong_argument(paceline, words, sentence):

@@ -56,7 +56,7 @@ def test_reads_a_file_and_tells_people(paceline, tmp_path):
 @pytest.mark.parametrize(
     "text, where, what",
     [
-        ("1 2\n3 x\n", "m.csv:2", "value 2 is 'x', no number"),
+        ("1 2\n3 x\n", "m.csv:2", "value 2 is 'x', which is not a number"),
         ("1 2\n3 3\n", "m.csv:2", "not above the one before it"),
         ("1 2\n4 3\n", "m.csv:2", "not above the one before it"),
         ("-1 2\n", "m.csv:1", "less than 0"),
@@ -67,11 +67,11 @@ def test_reads_a_file_and_tells_people(paceline, tmp_path):
         ("1,,2\n", "m.csv:1", "value 2 is missing"),
         ("1,2,\n", "m.csv:1", "value 3 is missing"),
         (",1\n", "m.csv:1", "value 1 is missing"),
-        ("1 2x\n", "m.csv:1", "'2x', no number"),
-        ("+-1\n", "m.csv:1", "no number"),
+        ("1 2x\n", "m.csv:1", "'2x', which is not a number"),
+        ("+-1\n", "m.csv:1", "not a number"),
         ("", "m.csv", "no row"),
         (" \n\n", "m.csv", "no row"),
-        ("\0\1\2", "m.csv:1", "no number"),
+        ("\0\1\2", "m.csv:1", "not a number"),
     ],
 )
 def test_a_wrong_matrix_is_named_with_its_line(refused, tmp_path, text, where, what):

@@ -176,7 +176,7 @@ def test_a_slow_way_for_a_large_model_is_named_with_its_rate(hosts, tmp_path):
     run = OpenRun(hosts, tmp_path, *POLICY, script=large, floor=20)
     run.join(1)
     said = run.wait_for(
-        "a warning", lambda: re.search(r"carries about ([\d.]+) Mbit a second, so the model of 4 MB", run.errors(1))
+        "a warning", lambda: re.search(r"carries about ([\d.]+) Mbit/s, so sending the model of 4 MB", run.errors(1))
     )
     assert 0 < float(said[1]) < 5
 
@@ -189,12 +189,12 @@ def test_each_trouble_of_joining_is_named(hosts, tmp_path):
     address, token = run.key.split("/")
     for words, sentence in [
         ([f"{address}/{token[::-1]}"], "does not know this token"),
-        ([f"10.77.0.3:7077/{token}"], "nobody listens at 10.77.0.3:7077"),
+        ([f"10.77.0.3:7077/{token}"], "nothing listens at 10.77.0.3:7077"),
         ([run.key, other], "its script is not the run's"),
         ([run.key], "script"),
         ([run.key, tmp_path / "train.py"], "allow that with --set cluster.servers=65"),
         (["--set=cluster.servers=2", run.key, tmp_path / "train.py"], "for all machines: 65"),
-        (["10.77.0.1"], "this is no ADDRESS:PORT/TOKEN"),
+        (["10.77.0.1"], "expected ADDRESS:PORT/TOKEN"),
     ]:
         run.start(1, "join", "--set", "cluster.join_timeout=0", *words)
         assert run.exit_codes(1) != [0]

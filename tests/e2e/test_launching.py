@@ -116,7 +116,7 @@ def test_a_console_script_whose_machines_do_not_come_trains_nothing(tmp_path):
         (
             ["join", f"127.0.0.1:1/{TOKEN}", "--set", "cluster.join_timeout=0.1", "train.sh"],
             {},
-            "s for the run: nobody listens",
+            "s for the run: nothing listens",
         ),
         (
             ["run", "train.sh"],

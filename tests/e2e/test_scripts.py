@@ -523,7 +523,7 @@ def test_a_machine_with_another_model_is_refused_and_both_sides_say_why(tmp_path
         tmp_path / "train.py", 1, 0, options=["-np", 1, "--open=127.0.0.1:0", "--step-floor-ms", 20], cwd=tmp_path
     )
     cases = {
-        "'1.weight' of 8 numbers where the run's has '1.weight' of 4": (2, 0),
+        "'1.weight' of 8 values where the run's has '1.weight' of 4": (2, 0),
         "frozen tensor 0.bias is not the same": (1, 1),
     }
     try:

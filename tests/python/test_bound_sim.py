@@ -323,7 +323,7 @@ def test_equal_workers():
         ({"workers": [{"step": 1}, {"step": -1}]}, paceline.InvalidArgument, r"^source: workers\[1\].step is -1"),
         ({"workers": [{"step": float("nan")}]}, paceline.InvalidArgument, "^source: .* NaN"),
         ({"workers": [{"step": {1, 2}}]}, TypeError, "^source: {1, 2} is"),
-        (sys.executable, paceline.InvalidArgument, "this is not valid JSON"),
+        (sys.executable, paceline.InvalidArgument, "invalid JSON"),
         (True, TypeError, "source is True"),
         (4.5, TypeError, "source is 4.5"),
         (None, TypeError, "source is None"),

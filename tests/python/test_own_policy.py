@@ -37,7 +37,7 @@ def test_a_leave_that_closes_no_barrier():
         "    worker 0 pushed; superstep 1 has 1 of 2 gradients\n"
         "leave 1                         -> -\n"
         "    left\n"
-        "paceline/algo/sync/contract.h says what every policy promises"
+        "paceline/algo/sync/contract.h lists the invariants of every policy"
     )
 
 
@@ -104,7 +104,7 @@ def test_one_that_holds_a_worker_for_good():
             last = push.worker == max(self.workers) and len(self.workers) > 1
             return Decision([[push]], release=[] if last else [push.worker], reason="held")
 
-    assert "does not get on" in breach(Holds) or "nobody may go on" in breach(Holds)
+    assert "makes no progress" in breach(Holds) or "nobody may go on" in breach(Holds)
 
 
 def test_the_same_seed_asks_the_same():

@@ -15,7 +15,7 @@ std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& commi
   if (is_forked_ || view.stamp == committed.stamp) return {};
   const std::uint64_t version = committed.stamp.version;
   if (view.needs_majority && (!committed.needs_majority || version < view.stamp->version)) {
-    return cat("promise 11: ", key_of(site), " goes back to map ", version);
+    return cat("invariant 11: ", key_of(site), " goes back to map ", version);
   }
   if (committed.stamp > newest_.stamp) {
     if (committed.generation > newest_.generation && on_generation)
@@ -34,7 +34,7 @@ std::string HostChecker::see_map(Site site, const core::agent::ClusterMap& commi
   if (!committed.needs_majority && scenario_.agent.both_go_on) return see_leader(site, committed);
   view.leads = view.is_alone = false;
   if (maps_.try_emplace(version, committed).first->second == committed) return {};
-  return cat("promise 11: two different maps are committed as version ", version);
+  return cat("invariant 11: two different maps are committed as version ", version);
 }
 
 std::string HostChecker::see_leader(Site site, const core::agent::ClusterMap& committed) {
@@ -48,7 +48,7 @@ std::string HostChecker::see_leader(Site site, const core::agent::ClusterMap& co
   const core::agent::Host* const self =
       maps_.empty() ? nullptr : maps_.begin()->second.find_key(key_of(site));
   if (self != nullptr && self->votes)
-    return cat("promise 11: ", key_of(site),
+    return cat("invariant 11: ", key_of(site),
                " goes on alone, although it has agreed to a majority");
   is_forked_ = !maps_.empty() || std::ranges::count(views_, true, &View::leads) > 1;
   return {};
@@ -61,9 +61,10 @@ std::string HostChecker::see_start(Pid pid, const core::agent::Spawn& spawn) {
       scripts_.try_emplace({topology_.site_of(pid), spawn.local}, Script{spawn.node}).first->second;
   const Script before = std::exchange(script, {spawn.node, pid});
   if (before.node != spawn.node)
-    return cat("promise 11: ", to_string(before.node), " changes rank");
+    return cat("invariant 11: ", to_string(before.node), " changes rank");
   if (!before.unfair_end || is_forked_) return {};
-  return cat("promise 11: ", to_string(spawn.node), " starts again, because ", *before.unfair_end);
+  return cat("invariant 11: ", to_string(spawn.node), " starts again, because ",
+             *before.unfair_end);
 }
 
 void HostChecker::see_end(Pid pid, bool is_fault, const std::string& cause) {
@@ -80,7 +81,7 @@ std::string HostChecker::see_send(Pid pid, const protocol::Message& message) {
   if (is_forked_) return {};
   const std::optional<Pid> other = std::exchange(committer_, pid);
   if (!other || terms_[*other] < terms_[pid]) return {};
-  return cat("promise 11: coordinator ", terms_[pid], " on ", key_of(topology_.site_of(pid)),
+  return cat("invariant 11: coordinator ", terms_[pid], " on ", key_of(topology_.site_of(pid)),
              " commits after coordinator ", terms_[*other], " on ",
              key_of(topology_.site_of(*other)));
 }

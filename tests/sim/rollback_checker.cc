@@ -66,7 +66,7 @@ std::string RollbackChecker::see(Site site, const core::RunStats& stats) {
 std::string RollbackChecker::check(std::uint64_t reached, const core::RunStats& stats) const {
   const std::uint64_t applied = stats.samples.applied;
   if (applied + 1 >= reached) return {};
-  const std::string what = cat("promise 16: the run goes back from ", reached, " to ", applied);
+  const std::string what = cat("invariant 16: the run goes back from ", reached, " to ", applied);
   const std::uint64_t position =
       stats.lockstep ? stats.version : applied;  // with lockstep's backlog
   for (const auto& [machine, history] : checkpoints_) {

@@ -158,7 +158,7 @@ Result<SavedRun> parse_saved_run(std::string_view text) {
   try {
     from_tree(*tree, saved);
   } catch (const std::exception& error) {
-    return fail(Code::InvalidArgument, cat("this is no saved run: ", error.what()), kFix);
+    return fail(Code::InvalidArgument, cat("invalid saved run: ", error.what()), kFix);
   }
   if (saved.ps.has_value() != saved.lockstep.has_value()) return saved;
   return fail(Code::InvalidArgument, "a saved run needs either 'ps' or 'lockstep'", kFix);

@@ -105,8 +105,8 @@ TEST(Registry, SaysWhatIsWrongAndTheWayOut) {
   };
   EXPECT_THAT(error("frc:s=1", 5), HasSubstr("take 4 or 6 workers"));
   EXPECT_THAT(error("frc", 4), HasSubstr("needs s"));
-  EXPECT_THAT(error("frc:", 4), HasSubstr("behind the colon"));
-  EXPECT_THAT(error("frc:s=x", 4), HasSubstr("whole number from 0"));
+  EXPECT_THAT(error("frc:", 4), HasSubstr("after the colon"));
+  EXPECT_THAT(error("frc:s=x", 4), HasSubstr("expected an integer from 0"));
   EXPECT_THAT(error("frc:s=1,t=2", 4), HasSubstr("known: s"));
   EXPECT_THAT(error("frc:s=1,s=1", 4), HasSubstr("twice"));
   EXPECT_THAT(error("frk:s=1", 4), HasSubstr("did you mean 'frc'"));

@@ -383,9 +383,9 @@ TEST(Codes, SayWhichNumbersMakeNone) {
     auto made = make_code(spec, workers, 1);
     return made ? std::string("made") : to_string(made.error());
   };
-  EXPECT_THAT(error("ye_abbe:s=2,d=2", 6), HasSubstr("take d=3 or more, or s=1 or less"));
-  EXPECT_THAT(error("grouped:s=1,d=7", 6), HasSubstr("take d=6 or less"));
-  EXPECT_THAT(error("crc:s=6", 6), HasSubstr("take s below 6"));
+  EXPECT_THAT(error("ye_abbe:s=2,d=2", 6), HasSubstr("use d=3 or more, or s=1 or less"));
+  EXPECT_THAT(error("grouped:s=1,d=7", 6), HasSubstr("use d=6 or less"));
+  EXPECT_THAT(error("crc:s=6", 6), HasSubstr("use s below 6"));
   EXPECT_THAT(error("grouped", 6), HasSubstr("needs s"));
   EXPECT_THAT(error("heterogeneous:s=1", 4), HasSubstr("speeds=1/1/2/4"));
   EXPECT_THAT(error("heterogeneous:s=1,speeds=1/2", 4), HasSubstr("are not 4 numbers from"));
@@ -394,7 +394,7 @@ TEST(Codes, SayWhichNumbersMakeNone) {
                 HasSubstr("from 0.000001 to 1000000"));
   }
   EXPECT_THAT(error("approximate:s=6", 6), HasSubstr("leaves nobody"));
-  EXPECT_THAT(error("frc:s=5", 4), HasSubstr("take s below 4"));
+  EXPECT_THAT(error("frc:s=5", 4), HasSubstr("use s below 4"));
   EXPECT_THAT(error("frc:s=2", 1024), HasSubstr("take 1023 workers, or"));
   EXPECT_THAT(error("approximate:s=1,placement=x", 6), HasSubstr("known: groups, cyclic"));
 }

@@ -86,7 +86,7 @@ Result<std::vector<WordPart>> read_word(std::span<const float> word,
     parts.push_back(*part);
   }
   if (word.empty()) return parts;
-  return fail(Code::InvalidArgument, cat("the code word has ", word.size(), " numbers too many"));
+  return fail(Code::InvalidArgument, cat("the code word has ", word.size(), " excess values"));
 }
 
 void add_part(const WordPart& part, const TensorShape& shape, std::span<float> sum) {

@@ -97,7 +97,7 @@ TEST(DecomposedWord, IsRefusedUnlessItFitsItsTensors) {
   EXPECT_THAT(why(0, 2, 0), HasSubstr("missing"));
   EXPECT_THAT(why(0, 2, 10), HasSubstr("cut short"));
   EXPECT_THAT(why(0, -1, 9), HasSubstr("cut short"));
-  EXPECT_THAT(why(0, 2, 12), HasSubstr("too many"));
+  EXPECT_THAT(why(0, 2, 12), HasSubstr("excess values"));
 }
 
 TEST(DecomposedWord, SurvivesTheFuzzersCorpus) {

@@ -145,9 +145,9 @@ TEST(LowRank, ReadsItsSpelling) {
   EXPECT_THAT(error("lowrank()"), HasSubstr("missing"));
   EXPECT_EQ(parse_low_rank("lowrank,rank=3")->spec(), "lowrank(uncoded),rank=3");
   EXPECT_THAT(error("lowrank(frc:s=1)rank=2"), HasSubstr("follows the parenthesis"));
-  EXPECT_THAT(error("lowrank(frc:s=1),rank=0"), HasSubstr("neither auto nor a number"));
-  EXPECT_THAT(error("lowrank(lowrank(frc:s=1))"), HasSubstr("holds a linear one"));
-  EXPECT_THAT(error("frc:s=1"), HasSubstr("no low-rank code"));
+  EXPECT_THAT(error("lowrank(frc:s=1),rank=0"), HasSubstr("expected auto or an integer"));
+  EXPECT_THAT(error("lowrank(lowrank(frc:s=1))"), HasSubstr("must be linear"));
+  EXPECT_THAT(error("frc:s=1"), HasSubstr("not a low-rank code"));
   EXPECT_THAT(error("lowrank(frc:s=1),ranks=3"), HasSubstr("'ranks' is unknown"));
 }
 

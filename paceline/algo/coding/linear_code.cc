@@ -66,7 +66,8 @@ Result<Coefficients> LinearCode::solve(Survivors survivors) const {
   Eigen::MatrixXd weights = dual_.everybody;  // [m, n]; missing workers end up with about 0
   const auto mix = mix_without(without(shape().workers, survivors));
   if (!mix) {
-    return fail(Code::Unavailable, cat(spec(), ": these survivors are too near singular"),
+    return fail(Code::Unavailable,
+                cat(spec(), ": the matrix of these survivors is nearly singular"),
                 "any other set decodes, or one more of them");
   }
   weights -= (dual_.relations * *mix).transpose();
@@ -180,13 +181,13 @@ std::string grouped_instead(const CodeShape& shape) {
 Made accept(std::unique_ptr<LinearCode> code) {
   if (!code) {
     return fail(Code::InvalidArgument, "every code drawn for these n, s and d is singular",
-                "take other numbers, or 'grouped'");
+                "use other values, or 'grouped'");
   }
   const double worst = code->worst_amplification();
   if (worst <= kMaxAmplification) return code;
   const CodeShape& shape = code->shape();
   const std::string what = cat(code->spec(), " of ", shape.workers, " workers ");
-  const std::string fix = cat("take fewer workers or a smaller s, or ", grouped_instead(shape),
+  const std::string fix = cat("use fewer workers or a smaller s, or ", grouped_instead(shape),
                               ", whose condition does not grow with the number of workers");
   return fail(Code::InvalidArgument,
               cat(what, "is ill-conditioned: in a bad set of survivors it magnifies rounding ",

@@ -39,7 +39,7 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
     return fail(Code::InvalidArgument, cat("code '", spec, "': ", what), std::move(fix));
   };
   const std::string example = cat("write for example '", kExample, "'");
-  if (!is_low_rank(spec)) return wrong("it is no low-rank code", example);
+  if (!is_low_rank(spec)) return wrong("it is not a low-rank code", example);
   if (!spec.starts_with(kPrefix))
     return parse_low_rank(cat(kPrefix, "uncoded)", spec.substr(kPrefix.size() - 1)));
   const std::size_t close = closing(spec);
@@ -47,7 +47,7 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   LowRankOptions out;
   out.inner = trim(spec.substr(kPrefix.size(), close - kPrefix.size()));
   if (out.inner.empty()) return wrong("the linear code in the parentheses is missing", example);
-  if (is_low_rank(out.inner)) return wrong("a low-rank code holds a linear one", example);
+  if (is_low_rank(out.inner)) return wrong("the code in the parentheses must be linear", example);
   std::string_view rest = trim(spec.substr(close + 1));
   if (!rest.empty() && rest.front() != ',') {
     return wrong(cat("'", rest, "' follows the parenthesis"), example);
@@ -61,7 +61,7 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   if (rank && *rank != "auto") {
     const auto value = parse_uint(*rank);
     if (!value || *value == 0 || *value > 65535) {
-      return wrong(cat("rank is '", *rank, "', neither auto nor a number from 1 to 65535"),
+      return wrong(cat("expected auto or an integer from 1 to 65535 for rank, got '", *rank, "'"),
                    example);
     }
     out.rank = static_cast<std::uint32_t>(*value);
@@ -85,7 +85,7 @@ Status check_rank(const LowRankOptions& options, std::span<const TensorShape> te
   return fail(Code::InvalidArgument,
               cat("rank=", *options.rank, " is above that of every layer of this model: ", max_rank,
                   " at most"),
-              cat("take rank=auto, or one from 1 to ", max_rank));
+              cat("use rank=auto, or a rank from 1 to ", max_rank));
 }
 
 std::optional<std::string> no_saving_warning(std::span<const Tensor> tensors,

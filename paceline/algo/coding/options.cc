@@ -46,7 +46,8 @@ std::uint32_t Options::number(std::string_view key, std::optional<std::uint32_t>
   }
   const std::optional<std::uint64_t> value = parse_uint(*text);
   if (!value || *value < low || *value > high) {
-    refuse(cat(": ", key, " is '", *text, "', not a whole number from ", low, " to ", high));
+    refuse(
+        cat(": expected an integer from ", low, " to ", high, " for ", key, ", got '", *text, "'"));
     return low;
   }
   return static_cast<std::uint32_t>(*value);

@@ -17,19 +17,19 @@ Status check_load(std::string_view code, std::uint32_t workers, std::uint32_t st
   if (stragglers >= workers) {
     return fail(Code::InvalidArgument,
                 cat(code, ": s=", stragglers, " of ", workers,
-                    " workers may be missing, so that nobody need answer"),
-                cat("take s below ", workers, ", or more workers"));
+                    " workers may be missing, so no worker would have to answer"),
+                cat("use s below ", workers, ", or more workers"));
   }
   if (load <= stragglers) {
     return fail(Code::InvalidArgument,
                 cat(code, ": with d=", load, " partitions a worker, s=", stragglers,
                     " missing workers may take a partition with them"),
-                cat("take d=", stragglers + 1, " or more, or s=", load - 1, " or less"));
+                cat("use d=", stragglers + 1, " or more, or s=", load - 1, " or less"));
   }
   if (load > workers) {
     return fail(Code::InvalidArgument,
                 cat(code, ": d=", load, " workers a partition, and there are ", workers),
-                cat("take d=", workers, " or less"));
+                cat("use d=", workers, " or less"));
   }
   return {};
 }
@@ -39,7 +39,7 @@ Status check_work(std::string_view spec, const CodeShape& shape, double work) {
   return fail(Code::InvalidArgument,
               cat(spec, " of ", shape.workers, " workers would take too long to make: ",
                   fixed(work, 0), " multiplications (at most ", fixed(kMaxWork, 0), ")"),
-              cat("take fewer workers or a smaller s, or ", grouped_instead(shape)));
+              cat("use fewer workers or a smaller s, or ", grouped_instead(shape)));
 }
 
 std::vector<std::vector<std::uint32_t>> cyclic_assignment(std::uint32_t workers,

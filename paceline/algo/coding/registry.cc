@@ -59,9 +59,9 @@ const CodeEntry& low_rank_code() {
       "lowrank",
       "Sends short sketches of the gradients of dense layers, with any of the others as CODE. The "
       "first rank is R, or the samples of a step. The run checks each sum, and a layer of a higher "
-      "rank travels plainly. With frc on the parameter server, workers send interpolative "
-      "decompositions, the least that is possible. `paceline code` also takes sketch=square, which "
-      "is as short for any code, but amplifies rounding.",
+      "rank is sent uncompressed. With frc on the parameter server, workers send interpolative "
+      "decompositions, which reach the lower bound. `paceline code` also takes sketch=square, "
+      "which is as short for any code, but amplifies rounding.",
       "Paceline; after Tropp et al. 2017",
       "paceline/algo/coding/sketch.cc",
       nullptr};
@@ -75,18 +75,18 @@ Made make_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed)
       colon == std::string_view::npos ? std::string_view() : spec.substr(colon + 1);
   if (workers == 0 || workers > kMaxWorkers) {
     return fail(Code::InvalidArgument,
-                cat("a code is of 1 to ", kMaxWorkers, " workers, not of ", workers),
+                cat("a code needs 1 to ", kMaxWorkers, " workers, got ", workers),
                 "give another number of workers");
   }
   if (is_low_rank(spec)) {
     return fail(Code::InvalidArgument,
                 cat("'", spec, "' codes sketches of layers; here a linear code is needed"),
-                "take the one in its parentheses");
+                "use the code in its parentheses");
   }
   for (const CodeEntry& entry : codes()) {
     if (entry.name != name) continue;
     if (colon != std::string_view::npos && text.empty()) {
-      return fail(Code::InvalidArgument, cat("code '", spec, "': nothing stands behind the colon"),
+      return fail(Code::InvalidArgument, cat("code '", spec, "': expected options after the colon"),
                   cat("write '", entry.example, "'"));
     }
     Options options(spec, text, entry.example);

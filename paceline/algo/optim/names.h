@@ -31,7 +31,7 @@ Result<T> parse(std::string_view word, std::span<const Named<T>> table, std::str
     names.emplace_back(entry.name);
   }
   const auto meant = nearest(word, names);
-  return bad_key(key, cat("\"", word, "\" is no ", noun),
+  return bad_key(key, cat("\"", word, "\" is not a known ", noun),
                  meant.empty() ? cat("use one of ", join(names))
                                : cat("did you mean \"", meant, "\"? There are ", join(names)));
 }

@@ -60,7 +60,7 @@ Status check(const Schedule& schedule) {
                    "give a positive number, such as 0.1");
   }
   if (schedule.name == ScheduleName::Step && schedule.at.empty()) {
-    return bad_key("schedule.at", "a step schedule needs the shares where the rate falls",
+    return bad_key("schedule.at", "a step schedule needs the shares where the learning rate falls",
                    "set at = [0.5, 0.75], or name to \"constant\"");
   }
   if (schedule.name != ScheduleName::Step && !schedule.at.empty()) {

@@ -131,12 +131,12 @@ TEST(Schedule, AnUnknownNameIsMetWithTheNearest) {
   const auto schedule = parse_schedule_name("cosin");
   ASSERT_FALSE(schedule);
   EXPECT_EQ(to_string(schedule.error()),
-            "optimizer.schedule.name: \"cosin\" is no schedule; did you mean \"cosine\"? There are "
-            "constant, step, cosine");
+            "optimizer.schedule.name: \"cosin\" is not a known schedule; did you mean \"cosine\"? "
+            "There are constant, step, cosine");
   const auto scale = parse_lr_scale("linear");
   ASSERT_FALSE(scale);
   EXPECT_EQ(to_string(scale.error()),
-            "optimizer.lr_scale: \"linear\" is no scale of the learning rate; use one of "
+            "optimizer.lr_scale: \"linear\" is not a known scale of the learning rate; use one of "
             "per_sample, per_update");
 }
 

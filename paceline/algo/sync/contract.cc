@@ -75,7 +75,7 @@ Status everybody_gets_on(Conversation& conversation, Time now) {
       if (Status said = conversation.say(event); !said) return said;
     }
   }
-  return violation(cat("worker ", slowest()->first, " does not get on: ", slowest()->second,
+  return violation(cat("worker ", slowest()->first, " makes no progress: ", slowest()->second,
                        " pushes while all that may go on pushed ", kRounds, " times"));
 }
 
@@ -211,7 +211,7 @@ Status check_contract(const Make& make, std::uint64_t seed, std::size_t events) 
       return fail(breach->error.code,
                   cat("policy '", make()->spec(), "' breaks the contract: ", breach->error.what,
                       "\n", breach->text),
-                  "paceline/algo/sync/contract.h says what every policy promises");
+                  "paceline/algo/sync/contract.h lists the invariants of every policy");
     }
   }
   return {};

@@ -305,7 +305,7 @@ TEST(ContractTest, FindsSlipsInARuleOfOnesOwn) {
               HasSubstr("the last worker left, and the push of worker"));
   EXPECT_THAT(breach([] { return std::make_unique<HangsEveryone>(); }), HasSubstr("all wait"));
   EXPECT_THAT(breach([] { return std::make_unique<HoldsOneForGood>(); }),
-              HasSubstr("does not get on: 1 pushes while all that may go on pushed 400 times"));
+              HasSubstr("makes no progress: 1 pushes while all that may go on pushed 400 times"));
   EXPECT_THAT(breach([] { return std::make_unique<ReleasesTwice>(); }),
               AnyOf(HasSubstr("released twice"), HasSubstr("not in the run")));
   bool mind = false;

@@ -36,8 +36,8 @@ Result<std::uint32_t> parse_number(std::string_view spec, std::string_view what,
   const std::optional<std::uint64_t> value = parse_uint(text);
   if (value && *value >= low && *value <= high) return static_cast<std::uint32_t>(*value);
   return fail(Code::InvalidArgument,
-              cat("policy '", spec, "': ", what, " is '", text, "', not a whole number from ", low,
-                  " to ", high),
+              cat("policy '", spec, "': expected an integer from ", low, " to ", high, " for ",
+                  what, ", got '", text, "'"),
               std::string(fix));
 }
 
@@ -138,8 +138,8 @@ std::vector<PolicyEntry> make_entries() {
        "Zhao et al. 2019 (ICDCS), in our reading", "paceline/algo/sync/dssp.cc",
        [](std::string_view options) { return make_dssp<DSSP>("dssp", options); }},
       {"dssp_literal", "dssp_literal[:L-U]", "dssp_literal:3-15",
-       "DSSP exactly as its paper prints it, to reproduce the paper's results. Nothing limits how "
-       "far ahead a worker gets.",
+       "DSSP exactly as published, to reproduce the paper's results. Nothing limits how far ahead "
+       "a worker gets.",
        "Zhao et al. 2019 (ICDCS), Algorithms 1 and 2", "paceline/algo/sync/dssp_literal.cc",
        [](std::string_view options) { return make_dssp<LiteralDSSP>("dssp_literal", options); }},
       {"elastic_bsp", "elastic_bsp[:R][,predictor=mean|last][,points=future|paper]",
@@ -167,7 +167,7 @@ std::vector<PolicyEntry> make_entries() {
        "Dutta et al. 2018", "paceline/algo/sync/k_sync.cc",
        [](std::string_view options) {
          return make_counted<KSync>("k_sync", "its K", options, 1,
-                                    "write for example 'k_sync:3' (gradients a superstep)");
+                                    "write for example 'k_sync:3' (gradients per superstep)");
        }},
       {"backup", "backup:B", "backup:1",
        cat("Like bsp, but nobody waits for the B slowest workers. Their gradients are dropped, and "
@@ -223,7 +223,7 @@ Result<std::unique_ptr<PolicyBase>> make_policy(std::string_view spec) {
   const bool has_options = name.size() < spec.size();
   const std::string_view options = has_options ? spec.substr(name.size() + 1) : std::string_view();
   if (!has_options || !options.empty()) return entry->make(options);
-  return fail(Code::InvalidArgument, cat("policy '", spec, "': nothing stands behind the colon"),
+  return fail(Code::InvalidArgument, cat("policy '", spec, "': expected options after the colon"),
               cat("write '", entry->example, "'"));
 }
 

@@ -61,12 +61,12 @@ TEST(RegistryTest, MistakesAreNamed) {
   EXPECT_THAT(spec_of("DynamicSP"), HasSubstr("did you mean 'DynamicSSP'"));
   EXPECT_THAT(spec_of("ringmaster:0"), HasSubstr("its threshold is '0'"));
   EXPECT_THAT(spec_of("bsp:3"), HasSubstr("'bsp' takes no options, not '3'"));
-  EXPECT_THAT(spec_of("bsp:"), HasSubstr("nothing stands behind the colon"));
+  EXPECT_THAT(spec_of("bsp:"), HasSubstr("expected options after the colon"));
   EXPECT_THAT(spec_of("ssp"), AllOf(HasSubstr("'ssp': its bound is ''"), HasSubstr("'ssp:3'")));
   for (const char* bad :
        {"ssp:x", "ssp:-1", "ssp:3.5", "ssp: 3", "ssp:1000001", "ssp:99999999999999999999999"}) {
     EXPECT_THAT(spec_of(bad), AllOf(HasSubstr(cat("'", bad, "'")),
-                                    HasSubstr("not a whole number from 0 to 1000000")));
+                                    HasSubstr("expected an integer from 0 to 1000000")));
   }
   for (const std::string name : {"dssp", "dssp_literal"}) {
     EXPECT_EQ(spec_of(name), name + ":3-15");

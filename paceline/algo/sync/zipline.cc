@@ -69,7 +69,8 @@ Result<std::vector<double>> parse_row(std::string_view line) {
       return fail(Code::InvalidArgument,
                   cat("value ", row.size() + 1, " is ",
                       word.empty() ? "missing"
-                                   : cat("'", word.substr(0, 40), "', no number or out of range")),
+                                   : cat("'", word.substr(0, 40),
+                                         "', which is not a number or is out of range")),
                   "give the times at which one worker's steps end");
     }
     row.push_back(*value);
@@ -91,7 +92,7 @@ Superstep<double> zipline(std::span<const std::vector<double>> rows) { return so
 
 Status check_ends(std::span<const std::vector<double>> rows) {
   if (rows.empty()) {
-    return fail(Code::InvalidArgument, "no rows", "give one row of predicted end times a worker");
+    return fail(Code::InvalidArgument, "no rows", "give one row of predicted end times per worker");
   }
   for (std::size_t r = 0; r < rows.size(); ++r) {
     const std::vector<double>& row = rows[r];
@@ -120,7 +121,7 @@ Result<std::vector<std::vector<double>>> parse_end_times(std::string_view text,
   text = text.substr(0, text.find_last_not_of(" \t\r\n") + 1);
   if (text.empty()) {
     return fail(Code::InvalidArgument, "there is no row in it",
-                "give one row a worker, the ends of its steps, rising", file);
+                "give one row per worker, the ends of its steps, rising", file);
   }
   std::vector<std::vector<double>> matrix;
   for (const std::string_view line : split(text, '\n')) {

@@ -200,7 +200,7 @@ TEST(EndTimes, AByteOrderMarkIsNoPartOfIt) {
 
 TEST(EndTimes, WhatIsNoneIsNamedWithItsLine) {
   EXPECT_THAT(to_string(parse_end_times("1 2\n3 -\n", "e").error()),
-              HasSubstr("e:2: value 2 is '-', no number"));
+              HasSubstr("e:2: value 2 is '-', which is not a number"));
   EXPECT_THAT(to_string(parse_end_times("", "e").error()), HasSubstr("e: there is no row"));
   EXPECT_THAT(to_string(parse_end_times("1 1e400", "e").error()), HasSubstr("out of range"));
 }

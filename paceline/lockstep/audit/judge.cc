@@ -25,14 +25,14 @@ constexpr const char* kHowToSlice =
 std::string change_text(double error) {
   if (!std::isfinite(error)) return "a buffer of the model, or made the gradient infinite";
   return cat("the gradient of an audited batch by ",
-             fixed(100 * error, error < kSmallError ? 2 : 1), " %");
+             fixed(100 * error, error < kSmallError ? 2 : 1), "%");
 }
 
 protocol::Finding rounding_finding(const Comparison& found) {
   const std::string text =
       cat("rounding can explain that sharing has changed ", change_text(found.error),
           ". The audit has compared the workers and the sizes of parts within ",
-          fixed(100 * found.limit, 0), " %");
+          fixed(100 * found.limit, 0), "%");
   if (found.evidence == Comparison::Evidence::Swaps)
     return {FindingEffect::Difference, "rounding",
             text + ", and has found that the samples of a batch do not affect each other"};
@@ -221,8 +221,8 @@ AuditDecision AuditJudge::fail_parts(double error, const AuditTeam& team) {
                 .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
   }
   const std::string advice =
-      cat("The samples of a batch affect each other, for example through mixup, padding "
-          "without a mask, or a loss that is no mean over samples. ",
+      cat("The samples of a batch affect each other, for example through mixup, padding without a "
+          "mask, or a loss that is not a mean over samples. ",
           kHowToSlice);
   if (micro_batches == 1 || team.batch.multiple % script_.grain == 0 || user_.must_split)
     return refuse("sliced_loss", text, advice);

@@ -57,7 +57,7 @@ TEST_F(Judging, OnlyTheSameSamplesEraseADifference) {
 
 TEST_F(Judging, ARefusalGivesTheErrorOfRealPartsAndTheOptionThatSlices) {
   const std::string text = audit({0.4F, 0.4F, 0.125F}).text;
-  EXPECT_NE(text.find("by 12.5 %"), std::string::npos) << text;
+  EXPECT_NE(text.find("by 12.5%"), std::string::npos) << text;
   EXPECT_NE(text.find("--split-batches on"), std::string::npos) << text;
 }
 

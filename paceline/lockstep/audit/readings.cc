@@ -250,7 +250,7 @@ std::vector<protocol::Range> cut_for_audit(std::uint64_t size, const sync::Batch
                            size / 2 >= batch.min_part + batch.multiple;
   const std::uint64_t unit = batch.multiple * (takes_pairs ? 2 : 1);
   const std::uint64_t units = size / unit;
-  const std::uint64_t min_units = (batch.min_units + unit - 1) / unit;
+  const std::uint64_t min_units = (batch.min_part + unit - 1) / unit;
   if (units < 2 * min_units) return {{0, size}};
   std::uint64_t first = units / 2;
   const bool is_edge = batch.grain > unit && first * unit % batch.grain == 0;

@@ -323,7 +323,7 @@ void Coordinator::end_if_stalled() {
   const bool are_quarantined =
       std::ranges::all_of(left, [&](WorkerId id) { return run_.roster.at(id).is_quarantined; });
   const char* const problem =
-      are_quarantined ? "the only worker that is left has computed garbage"
+      are_quarantined ? "the only worker that is left has computed corrupt gradients"
                       : "the memory of the workers that are left is too small for a batch, "
                         "and this script cannot compute a batch in several iterations";
   Stop stop = left.empty() ? deserted_stop(run_.stats, phases_)
@@ -345,7 +345,7 @@ void Coordinator::advance() {
   if (has_gathered()) training_->advance();
   const Progress& progress = run_.progress;
   if (progress.has_begun() && run_.options.budget > 0 && progress.batches() >= run_.options.budget)
-    end({ExitCode::Ok, "the budget is trained"});
+    end({ExitCode::Ok, "the training budget is used up"});
   if (progress.failure()) end(*progress.failure());
   if (run_.liveness.is_deserted()) return advance_deserted();
   rejoin_.reset();

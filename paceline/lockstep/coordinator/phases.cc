@@ -58,7 +58,7 @@ Phases::Phases(const RunState& run) : run_(run) {
 }
 
 bool Phases::keeps_out(WorkerId worker, const protocol::Enroll& script, std::uint64_t weights) {
-  PACELINE_CHECK(!run_.roster.find(worker), "a member is no outsider");
+  PACELINE_CHECK(!run_.roster.find(worker), "a member is not an outsider");
   forget(worker);
   const ScriptPhase phase = script.phase;
   if (phase.training == current_.training && phase.first_step != current_.first_step) {

@@ -94,8 +94,9 @@ std::optional<Stop> Startup::advance(bool has_script, bool is_ending) {
   std::vector<std::string> names;
   for (const WorkerId worker : awaited) names.push_back(to_string(worker_node(worker)));
   if (waited >= timeouts.start && !run_.liveness.is_deserted()) {
-    return Stop{ExitCode::Failed, cat("not all were there after ", seconds_text(waited), ": ",
-                                      join(names), " missing; see logs/ of the run")};
+    return Stop{ExitCode::Failed,
+                cat("not all processes had connected after ", seconds_text(waited), ": ",
+                    join(names), " missing; see logs/ of the run")};
   }
   if (!names.empty() && reminder_.is_due(run_.out.now())) {
     run_.out.log(Level::Warning, cat("still waiting for ", join(names), " after ",

@@ -184,7 +184,7 @@ void Training::close_rounds() {
     wind_down(StopMode::Cancel);
   }
   for (const WorkerId id : members_.follow_guard())
-    scheduler_.expel(id, FailureCause::Outlier, {0, "its gradients were garbage again and again"});
+    scheduler_.expel(id, FailureCause::Outlier, {0, "its gradients were corrupt repeatedly"});
   scheduler_.remove_dropouts();
 }
 

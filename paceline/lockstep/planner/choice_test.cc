@@ -43,7 +43,7 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
   for (const double speed : {1.0, 1.0, 1.0, 1.0 / 3, 1.0 / 50}) add(speed);
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_THAT(shares_of(chosen()), ElementsAre(5, 5, 5, 1));
-  EXPECT_THAT(reason(), HasSubstr("worker 4 sits out"));
+  EXPECT_THAT(reason(), HasSubstr("worker 4 is idle"));
 }
 
 TEST_F(Choice, AWorkerThatIsTooSlowForAverageSamplesTakesTheShortOnes) {
@@ -190,7 +190,7 @@ TEST_F(Choice, AnIdleWorkerGetsTheReasonThatKeepsItOut) {
   workers[2].has_weights = false;
   const Plan two = choose(input, std::span(workers).first(2), {}).value();
   input.refusal = Refusal::NoCredit;
-  EXPECT_THAT(explain(input, workers, two), HasSubstr("sits out, because the time budget"));
+  EXPECT_THAT(explain(input, workers, two), HasSubstr("is idle, because the time budget"));
   input.refusal.reset();
   input.steps_left = 1;
   workers[1].has_weights = false;

@@ -239,7 +239,7 @@ bool CostModel::split(Plan& plan, std::span<const Candidate> workers, Participat
   const auto share_of = [](const auto& entry) { return entry.second; };
   for (const Candidate& worker : workers) {
     if (participation == Participation::Useful || plan.shares.contains(worker.id)) continue;
-    const double min_seconds = estimator_.time_of(worker).of(input_.batch.min_seconds);
+    const double min_seconds = estimator_.time_of(worker).of(input_.batch.min_part);
     std::uint64_t& largest = std::ranges::max_element(plan.shares, {}, share_of)->second;
     const bool keeps_up = min_seconds <= 1.1 * shares->seconds + 0.02;
     if ((participation == Participation::All || worker.is_on_trial || keeps_up) &&

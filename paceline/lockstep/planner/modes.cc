@@ -59,7 +59,7 @@ std::string shares_text(const Plan& plan) {
   for (const auto& [id, share] : plan.shares) all += real(share);
   std::vector<std::string> shares;
   for (const auto& [id, share] : plan.shares)
-    shares.push_back(cat(fixed(100 * real(share) / all, 0), " %"));
+    shares.push_back(cat(fixed(100 * real(share) / all, 0), "%"));
   return join(shares, " + ");
 }
 
@@ -73,7 +73,7 @@ std::string sitting_out_text(const Estimator& estimator, const Plan& plan) {
   if (out.empty()) return "";
   const std::optional<Refusal> refusal = estimator.input.refusal;
   return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
-             out.size() == 1 ? " sits" : " sit", " out, ",
+             out.size() == 1 ? " is" : " are", " idle, ",
              refusal ? "because " + refusal_text(*refusal) : "being too slow or too far away");
 }
 
@@ -130,7 +130,7 @@ class GradientModel final : public CostModel {
   }
 
   std::string explain(const Plan& plan) const override {
-    std::string action = "make exact steps";
+    std::string action = "make synchronous steps";
     if (const std::string backend = input_.backend(plan); !backend.empty()) {
       action += cat(" over ", backend, " (not encrypted)");
     } else if (estimator_.is_remote(plan)) {
@@ -261,7 +261,7 @@ class MergeModel final : public CostModel {
   static std::string bits_text(const Plan& plan) {
     const auto [compression, bits, closing] = plan.encoding;
     if (compression != Compression::Sparse) return "";
-    return cat(" in ", fixed(bits, bits < 1 ? 2 : 1), " bits a weight");
+    return cat(" in ", fixed(bits, bits < 1 ? 2 : 1), " bits per weight");
   }
 
   double transfer_size(const Candidate& worker) const override {

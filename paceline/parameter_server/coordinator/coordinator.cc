@@ -11,7 +11,7 @@ namespace {
 
 constexpr Duration kCoordinatorTick = std::chrono::milliseconds(250);
 constexpr const char* kBadGradients =
-    "it kept sending gradients that cannot be right; check the GPU and the memory of its machine";
+    "it kept sending corrupt gradients; check the GPU and the memory of its machine";
 constexpr const char* kUnreadable =
     "its messages cannot be read; install the same build of Paceline on all machines";
 

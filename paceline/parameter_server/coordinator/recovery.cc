@@ -261,7 +261,8 @@ void Recovery::report_lost_optimizer_state(const Checkpoint& model) {
     return;
   const std::uint64_t kept = model.saved_progress().optimizer;
   const std::string text =
-      kept == 0 ? "a lost server had the only optimizer state, so the optimizer starts afresh"
+      kept == 0 ? "a lost server had the only optimizer state, so the optimizer starts with an "
+                  "empty state"
                 : cat("a lost server had the newest optimizer state. The run takes that state from "
                       "its checkpoint after ",
                       model.in_units(kept), " ", options_.unit(), ", and keeps the weights after ",

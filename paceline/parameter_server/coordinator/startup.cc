@@ -154,10 +154,11 @@ void Startup::stop_awaiting_other_hosts() {
 // After a takeover, new servers may come where the old ones do not.
 Stop Startup::give_up() const {
   const bool lacks_servers = options_.history.term > 0 && !roster_.all_registered();
-  return {.exit_code = ExitCode::Failed,
-          .why = cat("not all were there after ", seconds_text(options_.timeouts.start), ": ",
-                     roster_.missing(), " missing; see logs/ of the run"),
-          .successor = lacks_servers ? Successor::Generation : Successor::None};
+  return {
+      .exit_code = ExitCode::Failed,
+      .why = cat("not all processes had connected after ", seconds_text(options_.timeouts.start),
+                 ": ", roster_.missing(), " missing; see logs/ of the run"),
+      .successor = lacks_servers ? Successor::Generation : Successor::None};
 }
 
 // New servers need a worker's description of the model. A run that will not train again need not
@@ -211,7 +212,7 @@ Startup::Outcome Startup::tick(const std::optional<Stop>& requested) {
   for (std::uint32_t w = 0; is_first && options_.start_workers == 0 && w < roster_.slots(); ++w) {
     if (!roster_.is_awaited({w})) continue;
     failures_.note(failure_of(worker_node({w}), FailureCause::Late,
-                              cat("was not there after ", seconds_text(waited))));
+                              cat("had not connected after ", seconds_text(waited))));
   }
   Outcome outcome = begin();
   // A decision that only some servers have may still be on its way.

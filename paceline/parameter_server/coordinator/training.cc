@@ -457,8 +457,7 @@ void Training::watch_the_quarantine(ExitCode failure) {
       roster_.awaited_count() > 1 && out_.now() - last_ready_at_ <= options_.timeouts.workers;
   if (roster_.ready_count() > 0 || may_come || quarantine_.release_all()) return;
   end({failure, cat("only ", name_of(metrics_.stats(), roster_.machines().main()),
-                    " is left, and its gradients cannot be right; resume the run on another "
-                    "machine")});
+                    " is left, and its gradients are corrupt; resume the run on another machine")});
 }
 
 // ---- the end ----

@@ -21,7 +21,7 @@ void ModelTrainer::initial_parameters(std::span<float> parameters) {
 
 Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                                                    ConstShards parameters, Shards gradient) {
-  if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
+  if (batch.cancelled) return fail(Code::Cancelled, "the gradient was cancelled");
   // The seed depends on the position alone, so dropout is the same whoever computes the batch.
   GradientTask task{.samples = std::vector<std::uint64_t>(batch.count),
                     .parameters = {parameters.begin(), parameters.end()},

@@ -97,7 +97,7 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
   if (!is_checkpoint && from.role != Role::Worker) return;
   if (!shard_.is_configured()) return;  // The sender will repeat it.
   if (initialised_ && is_checkpoint && decided_ == 0 && initialise.version != version_) {
-    return fail(ExitCode::Failed, "it has other first parameters than the run's checkpoint");
+    return fail(ExitCode::Failed, "it has other initial parameters than the run's checkpoint");
   }
   if (!initialised_ && !is_checkpoint && configure_.initialiser != WorkerId{from.index}) return;
   if (!initialised_) {
@@ -109,8 +109,8 @@ void Server::take(NodeId from, const protocol::Initialise& initialise, const Pay
       out_.log(Level::Warning, cat(to_string(from), " sent another optimizer's state"));
     }
     if (values.size() < size || (!fits && is_checkpoint)) {
-      out_.log(Level::Warning, cat(to_string(from), " sent first parameters of ", size_of(payload),
-                                   " bytes for ", size, " floats"));
+      out_.log(Level::Warning, cat(to_string(from), " sent initial parameters of ",
+                                   size_of(payload), " bytes for ", size, " floats"));
       return;
     }
     shard_.set_parameters(values);

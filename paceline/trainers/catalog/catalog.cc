@@ -181,7 +181,7 @@ Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classe
   const auto sane = [](std::int64_t n) { return n >= 1 && n <= kMax; };
   if (!sane(image.channels) || !sane(image.height) || !sane(image.width) || !sane(classes)) {
     return fail(Code::InvalidArgument,
-                cat("images of ", to_string(image), " in ", classes, " classes make no sense"),
+                cat("images of ", to_string(image), " in ", classes, " classes are invalid"),
                 cat("each number is from 1 to ", kMax));
   }
   Network network(image);
@@ -190,7 +190,7 @@ Result<std::vector<Layer>> Model::layers(const Shape& image, std::int64_t classe
   return fail(Code::InvalidArgument,
               cat(name, " on images of ", to_string(image),
                   ": the images are too small for the model: ", network.error()),
-              "take a smaller model or larger images");
+              "use a smaller model or larger images");
 }
 
 std::span<const Model> models() {

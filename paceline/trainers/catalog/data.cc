@@ -327,7 +327,7 @@ Result<Content> read_one(const DataSource& source, const std::string& folder,
     bytes = std::move(*unpacked);
   }
   if (!file.sha256.empty() && sha256_hex(std::as_bytes(std::span(bytes))) != file.sha256) {
-    return damaged(source, path, "its content has not the published SHA-256");
+    return damaged(source, path, "its content does not match the published SHA-256");
   }
   return Content{path, std::move(bytes)};
 }
@@ -360,7 +360,7 @@ Status load_idx(const DataSource& source, const std::string& folder,
   const std::vector<std::uint32_t>& sizes = image_view->sizes;
   if (sizes.size() != 3 || sizes[1] != source.shape.height || sizes[2] != source.shape.width) {
     return damaged(source, images->path,
-                   cat("holds ", sizes_text(sizes), " numbers instead of images of ",
+                   cat("holds ", sizes_text(sizes), " values instead of images of ",
                        source.shape.height, " x ", source.shape.width));
   }
   if (label_view->sizes.size() != 1 || label_view->sizes[0] != sizes[0]) {
@@ -483,7 +483,7 @@ Result<IdxView> parse_idx(std::span<const std::uint8_t> bytes) {
   constexpr std::uint8_t kUnsignedByte = 0x08;
   if (bytes.size() < 4) return fail(Code::Corruption, "is too short for an IDX header");
   if (bytes[0] != 0 || bytes[1] != 0 || bytes[2] != kUnsignedByte || bytes[3] < 1 || bytes[3] > 4) {
-    return fail(Code::Corruption, "does not begin as an IDX file of unsigned bytes does");
+    return fail(Code::Corruption, "is not an IDX file of unsigned bytes");
   }
   const std::size_t header = 4 + std::size_t{4} * bytes[3];
   if (bytes.size() < header) return fail(Code::Corruption, "ends within its IDX header");
@@ -510,7 +510,7 @@ Status parse_cifar(std::span<const std::uint8_t> bytes, Format format, const Sha
   const std::size_t record = labels + pixels;
   if (bytes.empty() || bytes.size() % record != 0) {
     return fail(Code::Corruption,
-                cat("its ", bytes.size(), " bytes are no number of records of ", record));
+                cat("its ", bytes.size(), " bytes are not a multiple of the record size ", record));
   }
   std::vector<std::uint8_t> found;
   for (std::size_t at = 0; at < bytes.size(); at += record) found.push_back(bytes[at + labels - 1]);
@@ -546,12 +546,12 @@ Result<std::vector<std::uint8_t>> unzip(std::span<const std::uint8_t> bytes, std
   }
   if (status != Z_STREAM_END) {
     return fail(Code::Corruption, stream.avail_in == 0 ? "is a gzip file that is cut off"
-                                                       : "is not a sound gzip file");
+                                                       : "is not a valid gzip file");
   }
   if (stream.total_out != size) {
     return fail(Code::Corruption, cat("unpacks to ", stream.total_out, " bytes instead of ", size));
   }
-  if (stream.avail_in != 0) return fail(Code::Corruption, "has bytes behind its gzip stream");
+  if (stream.avail_in != 0) return fail(Code::Corruption, "has bytes after its gzip stream");
   content.resize(size);
   return content;
 }

@@ -179,7 +179,7 @@ TEST_F(DataTest, RefusesAFileWithAnotherContent) {
 TEST_F(DataTest, RefusesAWrongMagicNumber) {
   images_[2] = 0x0d;  // floats
   write_idx();
-  expect_refused(small_idx(), Code::Corruption, "does not begin as an IDX file", false);
+  expect_refused(small_idx(), Code::Corruption, "is not an IDX file", false);
 }
 
 TEST_F(DataTest, RefusesALengthThatIsNotTheFiles) {

@@ -63,8 +63,8 @@ Result<std::vector<Layer>> native_layers(std::string_view model, const Shape& im
                                          std::int64_t classes) {
   auto layers = layers_of(model, image, classes);
   if (!layers || is_native(model, image, classes)) return layers;
-  return fail(Code::InvalidArgument, cat("the model ", model, " is not of dense layers alone"),
-              "take mlp, or train with LibTorch");
+  return fail(Code::InvalidArgument, cat("the model ", model, " has layers that are not dense"),
+              "use mlp, or train with LibTorch");
 }
 
 void fix_block_sizes() {
@@ -195,7 +195,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
     set_parameters(task.parameters);
     const float loss = differentiate(task);
-    if (task.is_cancelled()) return fail(Code::Cancelled, "nobody wants this gradient any more");
+    if (task.is_cancelled()) return fail(Code::Cancelled, "the gradient was cancelled");
     task.write_gradient({gradient_.data(), parameter_count()});
     return core::GradientResult{.loss = loss};
   }

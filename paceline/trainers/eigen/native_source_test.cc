@@ -352,7 +352,7 @@ TEST(NativeSource, RefusesOtherModels) {
   EXPECT_FALSE(is_native("mlp", {3, 32, 32}, 0));
   const auto data = noise_data({1, 28, 28}, 10, 12);
   EXPECT_THAT(make_native("cnn", data, data, 1).error().what,
-              HasSubstr("cnn is not of dense layers alone"));
+              HasSubstr("cnn has layers that are not dense"));
 }
 
 }  // namespace native_source_test

@@ -229,7 +229,7 @@ class FlatModel {
       }
     }
     const auto type = type_names().find(value.scalar_type());
-    TORCH_CHECK(type != type_names().end(), tensor.name, " holds numbers of the type ",
+    TORCH_CHECK(type != type_names().end(), tensor.name, " holds values of the type ",
                 value.scalar_type(), ", which Paceline can neither train nor save");
     const TensorKind kind = tensor.is_buffer        ? TensorKind::Buffer
                             : value.requires_grad() ? TensorKind::Trained
@@ -266,10 +266,10 @@ tl::unexpected<Error> torch_error(const std::string& doing, std::string text) {
   text.resize(std::min(text.find('\n'), text.size()));
   if (text.find("can't allocate memory") != std::string::npos) {
     return fail(Code::Refused, cat(doing, ": ", text),
-                "take a smaller batch or model, or a machine with more memory");
+                "use a smaller batch or model, or a machine with more memory");
   }
   return fail(Code::InvalidArgument, cat(doing, ": ", text),
-              "see that model, loss and data fit together");
+              "check that model, loss and data fit together");
 }
 
 // Runs `call`; LibTorch's exceptions become errors.
@@ -280,7 +280,7 @@ auto at_border(const std::string& doing, Call call) -> Result<std::invoke_result
   } catch (const c10::Error& error) {
     return torch_error(doing, error.what_without_backtrace());
   } catch (const std::bad_alloc&) {
-    return fail(Code::Refused, cat(doing, ": out of memory"), "take a smaller batch or model");
+    return fail(Code::Refused, cat(doing, ": out of memory"), "use a smaller batch or model");
   } catch (const std::exception& error) {
     return torch_error(doing, error.what());
   }
@@ -324,7 +324,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
       std::vector<std::int64_t> samples(what.samples.begin(), what.samples.end());
       const auto count = static_cast<std::int64_t>(samples.size());
       const at::Tensor loss = task_.loss(at::from_blob(samples.data(), {count}, at::kLong).clone());
-      TORCH_CHECK(loss.defined() && loss.numel() == 1, "the loss must be one number, the mean");
+      TORCH_CHECK(loss.defined() && loss.numel() == 1, "the loss must be a scalar, the mean");
       stop_if_cancelled();
       model_.begin_gradient();
       // A GPU calls the hooks on a thread of its own, and each copy would stall its queue.
@@ -374,7 +374,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
   }
 
   void stop_if_cancelled() const {
-    TORCH_CHECK(cancelled_ == nullptr || !*cancelled_, "nobody wants this gradient any more");
+    TORCH_CHECK(cancelled_ == nullptr || !*cancelled_, "the gradient was cancelled");
   }
 
   struct Backward {

@@ -263,9 +263,9 @@ TEST(Task, ExceptionsBecomeErrors) {
   EXPECT_THAT(error_of([](const at::Tensor&) -> at::Tensor {
                 throw std::runtime_error("no such file\nbacktrace");
               }),
-              HasSubstr("computing a gradient: no such file; see that"));
+              HasSubstr("computing a gradient: no such file; check that"));
   EXPECT_THAT(error_of([&](const at::Tensor&) { return tiny.images; }),
-              HasSubstr("the loss must be one number"));
+              HasSubstr("the loss must be a scalar"));
 }
 
 // Else `paceline check` and the laboratory would speak of another model.

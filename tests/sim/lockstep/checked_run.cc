@@ -63,7 +63,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     if (checker_ == nullptr) return std::nullopt;
     if (host_checker_.may_end_early() || is_main_lost_too_late()) checker_->allow_failure();
     if (end->how.exit_code == ExitCode::Ok && !has_main_finished_ && setup_.run.budget == 0)
-      fail("promise 10: the run ends well, but no script has reached its end as the main one");
+      fail("invariant 10: the run ends well, but no script has reached its end as the main one");
     checker_->see_result_killed(killed_result());
     fail(checker_->check_end(outcome_, cause_of(*end)));
     if (end->how.exit_code != ExitCode::Interrupted || !resumes_) return std::nullopt;
@@ -91,8 +91,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     limit += from_seconds(2 * setup_.program.effort.evaluation *
                           to_seconds(mean_of(scenario_.speeds[0].step)));
     if (world_.now() - std::max(progressed_, calm_from_) > limit)
-      fail("promise 5: the run is stuck");
-    if (outcome_.events > kEndless) fail("promise 5: the run does not end");
+      fail("invariant 5: the run is stuck");
+    if (outcome_.events > kEndless) fail("invariant 5: the run does not end");
   }
 
   // The agents pass on only an exit code and a text, so the cause comes from the coordinator
@@ -192,7 +192,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   void interrupt(Pid pid, const protocol::Interrupt& order) {
     TestScript& script = *records_[pid].script;
     if (!script.hangs())
-      return fail(cat("promise 12: a healthy script is interrupted: ", order.why));
+      return fail(cat("invariant 12: a healthy script is interrupted: ", order.why));
     if (!order.restarts || std::exchange(records_[pid].is_interrupted, true)) return;
     script.rescue();
     if (setup_.program.hang->gives_replica) return;
@@ -237,7 +237,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     CheckedHosts::on_output(pid, output);
     const auto* line = std::get_if<core::Log>(&output);
     if (checker_ && line && line->text.starts_with(core::lockstep::MergeGuard::kRefusal))
-      fail(cat("promise 12: ", line->text));
+      fail(cat("invariant 12: ", line->text));
   }
 
   void on_send(Pid pid, core::Send& send) {
@@ -296,7 +296,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
     const bool is_sound = !program.garbage && program.spike_every == 0 && !program.skips_alone;
     if (!is_healthy || !is_sound || host_checker_.is_forked() || !before.is_exact) return;
     if (count_of(now.trained) >= count_of(before.trained)) return;
-    fail(cat("promise 3: a healthy script goes back from step ", before.step, " to ", now.step));
+    fail(cat("invariant 3: a healthy script goes back from step ", before.step, " to ", now.step));
   }
 
   void returned(std::uint64_t epoch, const Model& model) override {
@@ -306,7 +306,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   // After a fault or an exception, the others may train past a sync point without the main script.
   void missed(const std::string& what) override {
     if (checker_ && !checker_->has_faults() && !setup_.program.fails)
-      fail(cat("promise 13: the main script cannot validate ", what));
+      fail(cat("invariant 13: the main script cannot validate ", what));
   }
 
   void ended(bool has_failed) override {

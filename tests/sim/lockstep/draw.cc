@@ -342,7 +342,7 @@ Setup draw_rough(std::uint64_t seed) {
 std::string describe(const Setup& setup) {
   const Program& program = setup.program;
   return cat(setup.cluster.speeds.size(), " workers (", setup.run.workers, " local), ",
-             program.steps, " steps of ", program.units, ", least ", program.min_part,
+             program.steps, " steps of ", program.units, ", min part ", program.min_part,
              ", epochs of ", program.epoch_steps, program.names_last_step ? ", a last step" : "",
              program.breaks_after > 0 ? cat(", breaks after ", program.breaks_after) : "",
              program.skips_every == 0 ? ""
@@ -358,7 +358,7 @@ std::string describe(const Setup& setup) {
              describe_hosts(setup.cluster), program.hang ? ", a script hangs" : "",
              setup.cluster.agent.trusts_all ? "" : ", trusts the owner",
              program.fails ? ", a script fails" : "",
-             program.garbage ? cat(", garbage on worker ", program.garbage->worker,
+             program.garbage ? cat(", corrupt gradients on worker ", program.garbage->worker,
                                    program.garbage->is_after_exchange ? " after the exchange" : "")
                              : "",
              !setup.second_phase                   ? ""

@@ -234,7 +234,7 @@ Outcome check_long_fleet(const Setup& fleet, const SimOptions& options) {
     best = std::min(best, simulated_step_seconds(fleet, team));
   best *= static_cast<double>(fleet.program.steps - half);
   if (kMinEfficiency * seconds > best) {
-    outcome.failure = cat("promise 18: the second half takes ", fixed(seconds, 2),
+    outcome.failure = cat("invariant 18: the second half takes ", fixed(seconds, 2),
                           " s, and with the best fixed plan ", fixed(best, 2), " s");
   }
   return outcome;
@@ -248,11 +248,11 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   const double limit = 1.02 * alone + 2 * pass_seconds(speeds[0], 1) + 1;
   if (outcome.failure.empty() && outcome.seconds > limit) {
     outcome.failure =
-        cat("promise 15: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",
+        cat("invariant 15: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",
             fixed(alone, 2), " s, and the limit is ", fixed(limit, 2), " s");
   }
   if (outcome.failure.empty() && skips_last_audit(fleet.program, outcome))
-    outcome.failure = "promise 15: the run saves the time of its last audit, and does not say so";
+    outcome.failure = "invariant 15: the run saves the time of its last audit, and does not say so";
 
   double best = HUGE_VAL;
   for (const Workers& team : teams_of(fleet))

@@ -104,13 +104,13 @@ std::string Judge::check(std::span<const float> model, const protocol::Position&
   // If only one worker skips a step, no run of the script alone is there to compare with.
   if (!position.is_exact || program_.skips_alone) return {};
   if (core::lockstep::count_of(position.trained) != position.step * program_.units) {
-    return "promise 14: an exact replica owes samples";
+    return "invariant 14: an exact replica owes samples";
   }
   for (std::size_t i = 0; i < kWeights; ++i) {
     const float alone = alone_.at(position.step)[i];
     if (std::abs(model[i] - alone) < 1e-4F) continue;
-    return cat("promise 14: an exact replica has the weight ", model[i], " at step ", position.step,
-               ", and the script alone has ", alone);
+    return cat("invariant 14: an exact replica has the weight ", model[i], " at step ",
+               position.step, ", and the script alone has ", alone);
   }
   return {};
 }
@@ -120,13 +120,15 @@ std::string Judge::check_id(std::span<const float> model, const protocol::Positi
       model.begin(), model.begin() + static_cast<std::ptrdiff_t>(kWeights + counters_),
       static_cast<double>(model.back()));
   if (sums_.try_emplace({position.weights, position.step}, sum).first->second == sum) return {};
-  return cat("promise 13: two replicas of step ", position.step, " have one id and other weights");
+  return cat("invariant 13: two replicas of step ", position.step,
+             " have one id and other weights");
 }
 
 std::string Judge::check_tallies(const Tallies& tallies, const protocol::Position& position) {
   const auto first = tallies_.try_emplace({position.weights, position.step}, tallies).first;
   if (first->second == tallies) return {};
-  return cat("promise 13: two replicas of step ", position.step, " have one id and other tallies");
+  return cat("invariant 13: two replicas of step ", position.step,
+             " have one id and other tallies");
 }
 
 std::string Judge::check_counters(std::span<const float> model,
@@ -141,12 +143,13 @@ std::string Judge::check_counters(std::span<const float> model,
     const float counter = counters[at];
     if (counter < kRounding && counter > -kRounding) {
       if (!is_claimed || may_lack_[at]) continue;
-      return cat("promise 6: the replica claims position ", at, ", and has not seen it");
+      return cat("invariant 6: the replica claims position ", at, ", and has not seen it");
     }
-    if (!is_claimed) return cat("promise 6: the replica has seen position ", at, ", and denies it");
+    if (!is_claimed)
+      return cat("invariant 6: the replica has seen position ", at, ", and denies it");
     const float attempt = counters[counters_ + at] / counter;
     if (counter < 0 || counter > 1 + kRounding || std::abs(attempt - std::round(attempt)) > 0.01F) {
-      return cat("promise 6: the replica has seen position ", at, " twice");
+      return cat("invariant 6: the replica has seen position ", at, " twice");
     }
   }
   return {};

@@ -42,14 +42,14 @@ std::string Promises::see(const protocol::Assign& assign) {
   judge_.see(assign);
   is_lossy_ |= core::lockstep::merges(assign.mode);
   const bool wants_merges = setup_.run.merges;
-  if (is_lossy_ && !wants_merges) return "promise 14: the run merges, and the user has not asked";
+  if (is_lossy_ && !wants_merges) return "invariant 14: the run merges, and the user has not asked";
   if (wants_merges && core::lockstep::exchanges_gradients(assign.mode))
-    return "promise 14: the user has asked for merges, and the run exchanges gradients";
+    return "invariant 14: the user has asked for merges, and the run exchanges gradients";
   const std::uint64_t units = setup_.program.units;
   core::lockstep::Ranges left_out{{assign.step * units, assign.steps * units}};
   for (const protocol::Range& range : assign.covers) core::lockstep::remove(left_out, range);
   if (assign.is_extra || core::lockstep::count_of(left_out) == 0) return {};
-  return cat("promise 6: round ", assign.round, " leaves out a part of its batches");
+  return cat("invariant 6: round ", assign.round, " leaves out a part of its batches");
 }
 
 // A second exchange follows an update, and a skipped step is over before the others know of it.
@@ -60,15 +60,16 @@ bool Promises::must_be_exact() const {
 std::string Promises::see_step(const protocol::Position& position) {
   max_trained_ = std::max(max_trained_, core::lockstep::count_of(position.trained));
   if (position.is_exact || !must_be_exact()) return {};
-  return cat("promise 14: a replica is not exact at step ", position.step);
+  return cat("invariant 14: a replica is not exact at step ", position.step);
 }
 
 // After a fault the run may go back and train an epoch again.
 std::string Promises::see_epoch(std::uint64_t epoch, const Model& model) {
   if (has_faults()) return {};
-  if (Judge::is_garbage(model.values)) return "promise 12: a script ends an epoch with garbage";
+  if (Judge::is_garbage(model.values))
+    return "invariant 12: a script ends an epoch with corrupt weights";
   if (returns_.try_emplace(epoch, model.values).first->second == model.values) return {};
-  return cat("promise 13: two scripts end epoch ", epoch, " with other weights");
+  return cat("invariant 13: two scripts end epoch ", epoch, " with other weights");
 }
 
 std::string Promises::see_save(const core::Save& save, std::uint64_t id,
@@ -84,8 +85,9 @@ std::string Promises::see_save(const core::Save& save, std::uint64_t id,
   const std::string wrong = judge_.check(floats(replica->model), position);
   if (!wrong.empty() && !program.skips_alone) return cat(wrong, " (checkpoint)");
   const bool is_last = save.when != core::Save::When::Running;
-  return is_last && Judge::is_garbage(floats(replica->model)) ? "promise 12: the run saves garbage"
-                                                              : "";
+  return is_last && Judge::is_garbage(floats(replica->model))
+             ? "invariant 12: the run saves corrupt weights"
+             : "";
 }
 
 std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) const {
@@ -93,15 +95,15 @@ std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) c
   // A step that has lost a part as garbage is a true difference.
   if (outcome.saved && must_be_exact() && !setup_.program.garbage &&
       !outcome.stats.lockstep->differences.empty())
-    return "promise 14: the run does not call itself exact";
+    return "invariant 14: the run does not call itself exact";
   const std::uint64_t trained =
       outcome.saved ? core::lockstep::count_of(outcome.saved->trained) : 0;
   if (trained < max_trained_ && !excuses_lost_training(outcome))
-    return cat("promise 10: the run saves ", trained, " of ", max_trained_, " trained positions");
+    return cat("invariant 10: the run saves ", trained, " of ", max_trained_, " trained positions");
   const auto exit_code = static_cast<ExitCode>(outcome.exit_code);
   if (exit_code == ExitCode::Ok) return check_complete(outcome);
   if (exit_code == ExitCode::Interrupted) return {};  // Ctrl+C is no failure.
-  return excuses_failure(cause, trained) ? "" : cat("promise 5: the run fails: ", outcome.why);
+  return excuses_failure(cause, trained) ? "" : cat("invariant 5: the run fails: ", outcome.why);
 }
 
 // A worker that skips a step alone really drifts away from the others, so the run may say so.
@@ -111,12 +113,12 @@ std::string Promises::check_alerts(const Outcome& outcome) const {
     const bool is_guilty = program.garbage && program.garbage->worker == alert.worker.value;
     const bool blames = alert.kind == core::AlertKind::Outlier ||
                         (alert.kind == core::AlertKind::Drift && !program.skips_alone);
-    if (blames && !is_guilty) return cat("promise 12: a false alarm: ", alert.text);
+    if (blames && !is_guilty) return cat("invariant 12: a false alarm: ", alert.text);
   }
   const bool only_stalls =
       !has_faults() && !may_drop_pushes() && !program.fails && !program.skips_alone;
   if (only_stalls && !(outcome.stats.failures.empty() && outcome.stats.alerts.empty()))
-    return "promise 12: a run without faults has a failure or an alert";
+    return "invariant 12: a run without faults has a failure or an alert";
   return {};
 }
 
@@ -131,7 +133,8 @@ std::string Promises::check_complete(const Outcome& outcome) const {
   const protocol::Position saved = outcome.saved.value_or(protocol::Position{});
   const std::uint64_t trained = core::lockstep::count_of(saved.trained);
   if (saved.step >= steps && (ends_without_notice() || trained == steps * program.units)) return {};
-  return cat("promise 10: a complete run saves step ", saved.step, " with ", trained, " positions");
+  return cat("invariant 10: a complete run saves step ", saved.step, " with ", trained,
+             " positions");
 }
 
 // ---- exemptions ----

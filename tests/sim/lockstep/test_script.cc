@@ -268,14 +268,14 @@ bool TestScript::take_assignment() {
   for (const protocol::Range& part : assignment.parts) {
     parts += cat(" ", part.begin, "+", part.count);
     if (program_.multiple > 0 && part.count % program_.multiple != 0)
-      check(cat("promise 6: the script forbids a part of ", part.count, " positions"));
+      check(cat("invariant 6: the script forbids a part of ", part.count, " positions"));
     if (part.count >= program_.min_part) continue;
-    check(cat("promise 6: a part has only ", part.count, " positions"));
+    check(cat("invariant 6: a part has only ", part.count, " positions"));
   }
   listener_.note(cat(assignment.is_replay ? "replays " : "",
                      assignment.is_extra ? "extra step " : "step ", assignment.step, ":", parts));
   if (count_of(assignment.parts) > capacity_of(setup_, options_.id)) {
-    check(cat("promise 6: a step has ", count_of(assignment.parts), " positions"));
+    check(cat("invariant 6: a step has ", count_of(assignment.parts), " positions"));
   }
   follow_invitation();
   began_ = now_;
@@ -394,10 +394,10 @@ bool TestScript::await_outcome() {
   is_void_ = outcome == core::lockstep::Outcome::Void;
   if (is_void_) return go(&TestScript::end_exchange);
   const protocol::Commit& commit = worker_.script().commit;
-  if (sum && sum->empty()) check("promise 13: an all-reduce is committed before its end");
+  if (sum && sum->empty()) check("invariant 13: an all-reduce is committed before its end");
   for (std::size_t i = 0; sum && commit.weight > 0 && i < sum->size(); ++i)
     worker_.script().model()[i] = static_cast<float>((*sum)[i] / commit.weight);
-  if (commit.tally.result.seeds != vote().seeds) check("promise 13: a tally lacks its votes");
+  if (commit.tally.result.seeds != vote().seeds) check("invariant 13: a tally lacks its votes");
   tallies_.push_back(commit.tally);
   update(commit.weight);
   return go(&TestScript::end_exchange);

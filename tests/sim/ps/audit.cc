@@ -72,7 +72,7 @@ std::string Audit::see_coordinator(bool has_new_servers, Fallback fallback) {
   const Version acknowledged = updates_.version_after(std::exchange(acknowledged_, 0));
   const std::optional<Site> keeper = std::exchange(keeper_, std::nullopt);
   if (keeper && hosts_.is_healthy(*keeper) && kept < acknowledged) {
-    return cat("promise 3: the run goes back from version ", acknowledged, " to ", kept,
+    return cat("invariant 3: the run goes back from version ", acknowledged, " to ", kept,
                ", although all servers are healthy");
   }
   return updates_.rolled_back(model, fallback.whole.get());
@@ -203,7 +203,8 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
         welcome->incarnation > core::first_incarnation(scenario_.run.history.term))
       return {};
     const auto said = in_flight_.find({send.to, welcome->attempt});
-    if (said == in_flight_.end()) return "promise 2: a worker is given an incarnation that is over";
+    if (said == in_flight_.end())
+      return "invariant 2: a worker is given an incarnation that is over";
     updates_.goes_on({send.to.index}, said->second);
   } else if (const auto* lease = std::get_if<protocol::Lease>(&send.message)) {
     return updates_.leased({send.to.index}, *lease);
@@ -232,7 +233,7 @@ std::string Audit::check_garbage(const protocol::Decide& decide) {
     for (const PushId& push : update.pushes) {
       if (!garbage_.contains(push)) continue;
       if (has_history_ && scenario_.run.history.term == 0 && !is_ruined_) {
-        return cat("promise 12: the garbage of ", to_string(push), " is applied");
+        return cat("invariant 12: the corrupt gradient of ", to_string(push), " is applied");
       }
       is_ruined_ = true;
     }
@@ -264,7 +265,7 @@ std::string Audit::see_decision(const std::string& text) {
   if (wrong.empty() && sync_ && !std::holds_alternative<sync::Resumed>(event))
     wrong = sync_->check(*line);
   if (!wrong.empty() || !line->decision.reason.empty()) return wrong;
-  return "promise 1: a policy is told what makes no sense";
+  return "invariant 1: a policy is told what makes no sense";
 }
 
 std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
@@ -276,7 +277,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     if (now - std::max(*ended, scenario_.hosts_calm_from()) > scenario_.give_up + waits + kCalm) {
       for (const TestProcess& process : processes_) {
         if (process.is_alive && now >= process.paused_until) {
-          return cat("promise 5: the run has ended, ", to_string(process.node), " has not");
+          return cat("invariant 5: the run has ended, ", to_string(process.node), " has not");
         }
       }
     }
@@ -300,12 +301,12 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
   // A coordinator waits for workers for a while before it gives them up.
   const Time led = processes_[coordinator_pid].progressed;  // Time of its start.
   if (now - std::max({progressed_, calm, led}) > kCalm) {
-    return cat("promise 5: nothing is decided since ", to_seconds(progressed_), " s, phase ",
+    return cat("invariant 5: nothing is decided since ", to_seconds(progressed_), " s, phase ",
                to_string(coordinator.stats().phase));
   }
   for (const auto& [push, since] : untold_) {
     if (now - std::max(since, calm) > kCalm) {
-      return cat("promise 2: nobody told ", to_string(push), " that it is dropped");
+      return cat("invariant 2: nobody told ", to_string(push), " that it is dropped");
     }
   }
   // As published, DSSP lets a worker run ahead without bound; then it waits until the slowest has
@@ -326,7 +327,7 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     const bool is_drained = !has_free && worker.state == core::WorkerStats::State::Done;
     if (is_drained) process.progressed = now;
     if (has_free && now - std::max(process.progressed, calm) > wait) {
-      return cat("promise 5: ", to_string(process.node), " computes nothing since ",
+      return cat("invariant 5: ", to_string(process.node), " computes nothing since ",
                  to_seconds(process.progressed), " s");
     }
   }
@@ -339,15 +340,15 @@ std::string Audit::check_end(const core::ps::Coordinator& coordinator,
     const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;
     // Once garbage has ruined the model, healthy workers compute outliers too.
     if (alert.kind == core::AlertKind::Outlier && !is_true && !is_ruined_) {
-      return cat("promise 12: a false alarm: ", alert.text);
+      return cat("invariant 12: a false alarm: ", alert.text);
     }
   }
   if (result.exit_code != 0) {
     if (!scenario_.may_fail) {
-      return cat("promise 5: the run ends with ", result.exit_code, ": ", result.why);
+      return cat("invariant 5: the run ends with ", result.exit_code, ": ", result.why);
     }
     if (result.why.size() < 5) {
-      return "promise 5: the run fails and does not say why";
+      return "invariant 5: the run fails and does not say why";
     }
     return {};
   }
@@ -357,7 +358,7 @@ std::string Audit::check_end(const core::ps::Coordinator& coordinator,
   const bool all_applied =
       coordinator.training() != nullptr && coordinator.training()->ledger().is_done();
   if (all_applied && coordinator.training()->undecided() != 0) {
-    return cat("promise 9: ", coordinator.training()->undecided(), " pushes are kept for ever");
+    return cat("invariant 9: ", coordinator.training()->undecided(), " pushes are kept for ever");
   }
   return {};
 }

@@ -54,7 +54,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void after_event() override {
     if (!result_.failure.empty()) return;
-    if (result_.events > kMaxEvents) fail("promise 5: it runs, and does not end");
+    if (result_.events > kMaxEvents) fail("invariant 5: it runs, and does not end");
     fail(audit_.check_progress(coordinator(), coordinator_pid_, ended_));
     if (test_.longest_step) check_pace(coordinator().stats());
   }
@@ -66,7 +66,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     }
     const bool trains = version_ > 0 && stats.phase <= core::Phase::Training;
     if (trains && world_.now() - stepped_ > *test_.longest_step)
-      fail(cat("promise 17: the run makes no step since ", fixed(to_seconds(stepped_), 3), " s"));
+      fail(cat("invariant 17: the run makes no step since ", fixed(to_seconds(stepped_), 3), " s"));
   }
 
   bool is_over() override {
@@ -251,7 +251,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     std::uint64_t settled = 0;
     for (const protocol::Range& range : checkpoint.settled) settled += range.count;
     if (settled != checkpoint.samples + checkpoint.samples_skipped) {
-      fail("promise 6: a checkpoint miscounts its samples");
+      fail("invariant 6: a checkpoint miscounts its samples");
     }
   }
 

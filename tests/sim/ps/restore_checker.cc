@@ -59,11 +59,11 @@ std::string RestoreChecker::see(const core::RunStats& stats) {
     const std::string place =
         cat(source.worker ? "a worker" : "the disk", " of ", key_of(source.site));
     if (source.weights / positions > stats.samples.applied) {
-      return cat("promise 3: the run goes on after ", stats.samples.applied, ", although ", place,
+      return cat("invariant 3: the run goes on after ", stats.samples.applied, ", although ", place,
                  " has the weights after ", source.weights / positions);
     }
     if (source.optimizer > leader_.optimizer) {
-      return cat("promise 3: the run takes the optimizer state after ", leader_.optimizer,
+      return cat("invariant 3: the run takes the optimizer state after ", leader_.optimizer,
                  ", although ", place, " has that after ", source.optimizer);
     }
   }

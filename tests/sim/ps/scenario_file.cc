@@ -116,7 +116,7 @@ Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file) {
   TestScenario scenario = draw_sound_workers(seed);
   const auto parsed = parse_json<Json>(file, kLocalJson);
   if (!parsed) {
-    return fail(Code::InvalidArgument, cat("this is no scenario: ", parsed.error().what),
+    return fail(Code::InvalidArgument, cat("invalid scenario: ", parsed.error().what),
                 "see those in tests/scenarios");
   }
   try {
@@ -159,7 +159,7 @@ Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file) {
       add_faults(faults, rng, scenario);
     }
   } catch (const Json::exception& error) {
-    return fail(Code::InvalidArgument, cat("this is no scenario: ", error.what()),
+    return fail(Code::InvalidArgument, cat("invalid scenario: ", error.what()),
                 "see those in tests/scenarios");
   } catch (const std::out_of_range&) {
     return fail(Code::InvalidArgument, "a list of this scenario is empty");

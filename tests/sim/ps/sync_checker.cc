@@ -53,13 +53,13 @@ std::string SyncChecker::check(const core::ps::DecisionLine& line) {
     wrong = has_gap ? check_gap(line) : "SyncChecker has no rule for this policy yet";
   }
   if (wrong.empty()) wrong = check_cancel(line.decision);
-  if (!wrong.empty()) return cat("promise 1 (sync, ", name_, "): ", wrong);
+  if (!wrong.empty()) return cat("invariant 1 (sync, ", name_, "): ", wrong);
   for (const WorkerId id : line.decision.release) {
     const auto worker = workers_.find(id);
     if (worker == workers_.end()) {
-      return cat("promise 1: worker ", id, " is released and is not in");
+      return cat("invariant 1: worker ", id, " is released and is not in");
     }
-    if (worker->second.released) return cat("promise 1: worker ", id, " is released twice");
+    if (worker->second.released) return cat("invariant 1: worker ", id, " is released twice");
     worker->second.released = true;
     worker->second.superstep = superstep_;
     worker->second.missed.clear();

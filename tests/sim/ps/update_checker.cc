@@ -89,7 +89,7 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
   const auto [step, is_new] = steps_.try_emplace(push);
   if (is_new) {
     if (lease.samples.ranges.empty()) {
-      return cat("promise 6: ", to_string(push), " has no samples");
+      return cat("invariant 6: ", to_string(push), " has no samples");
     }
     step->second = {.version = version_,
                     .gradient = std::vector<Payload>(scenario_.run.servers),
@@ -100,7 +100,7 @@ std::string UpdateChecker::leased(WorkerId worker, const protocol::Lease& lease)
   if (is_new && has_fixed_batches &&
       lease.samples.ranges.front().begin !=
           (version_ * scenario_.run.workers + worker.value) * scenario_.run.batch_size) {
-    return cat("promise 4: ", to_string(push), " does not begin where its rank says");
+    return cat("invariant 4: ", to_string(push), " does not begin where its rank says");
   }
   return take(push, lease.samples);
 }
@@ -114,14 +114,15 @@ std::string UpdateChecker::take(const PushId& push, const protocol::SampleStream
       dropped_.contains({push.worker, push.incarnation, push.step - 1})) {
     positions.resize(pushed = at, ~std::uint64_t{0});
   }
-  if (at > positions.size()) return cat("promise 6: a gap in the lease of ", to_string(push));
+  if (at > positions.size()) return cat("invariant 6: a gap in the lease of ", to_string(push));
   for (const protocol::Range& range : samples.ranges) {
     for (std::uint64_t i = range.begin; i < range.begin + range.count; ++i, ++at) {
       if (at < positions.size() && positions[at] == i) continue;
       if (scenario_.run.samples == 0 && i >= sample_states_.size()) sample_states_.resize(i + 1);
       if (at < positions.size() || i >= sample_states_.size() ||
           sample_states_[i] != SampleState::Free) {
-        return cat("promise 6: sample ", i, " is leased to ", to_string(push), " and is not free");
+        return cat("invariant 6: sample ", i, " is leased to ", to_string(push),
+                   " and is not free");
       }
       sample_states_[i] = SampleState::Leased;
       positions.push_back(i);
@@ -161,7 +162,7 @@ std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Le
   }
   const bool is_same = ranges == std::vector{step.superstep};
   if (is_same && lease.batch == batch && lease.partitions == partitions) return {};
-  return cat("promise 6: ", to_string(push), " has another superstep than the others");
+  return cat("invariant 6: ", to_string(push), " has another superstep than the others");
 }
 
 std::string UpdateChecker::computes(WorkerId worker, const core::Compute& compute,
@@ -169,7 +170,7 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
   // The batch belongs to the newest lease of that step. After a pause, it may belong to an earlier
   // incarnation.
   std::string wrong =
-      cat("promise 1: worker ", worker, " computes step ", compute.step, " without a lease");
+      cat("invariant 1: worker ", worker, " computes step ", compute.step, " without a lease");
   for (auto it = steps_.lower_bound(PushId{worker, 0, 0});
        it != steps_.end() && it->first.worker == worker; ++it) {
     if (it->first.step != compute.step) continue;
@@ -197,7 +198,7 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
       if (!may_be_torn || is_known) break;
     }
     if (is_known) continue;
-    return cat("promise 2: worker ", worker, " computes step ", compute.step,
+    return cat("invariant 2: worker ", worker, " computes step ", compute.step,
                " with parameters of shard ", s, " that are not of version ", step.version);
   }
   return {};
@@ -207,21 +208,21 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
                                   const Payload& payload, const core::GradientComputed& made) {
   const PushId& push = message.push;
   const auto found = steps_.find(push);
-  if (found == steps_.end()) return cat("promise 1: a push without a lease: ", to_string(push));
+  if (found == steps_.end()) return cat("invariant 1: a push without a lease: ", to_string(push));
   Step& step = found->second;
   const Payload& part = made.parts.at(server).payload;
   if (made.step != push.step || made.samples != message.samples ||
       !same_bits(floats(payload), floats(part))) {
-    return cat("promise 2: the gradient of ", to_string(push), " is not what was computed");
+    return cat("invariant 2: the gradient of ", to_string(push), " is not what was computed");
   }
   if (step.is_void && is_quantized(message.compression)) return {};  // Its shards may be gone.
   HeapPool pool;
   const auto parts = step.is_void ? std::vector<ShardPart>() : parts_of(server);
   const auto gradient = core::ps::decode_push(message.compression, payload, parts, pool);
-  if (!gradient) return cat("promise 2: ", to_string(gradient.error()));
+  if (!gradient) return cat("invariant 2: ", to_string(gradient.error()));
   Payload& kept = step.gradient[server];
   if (kept && !same_bits(floats(kept), floats(*gradient))) {
-    return cat("promise 2: two different gradients as ", to_string(push));
+    return cat("invariant 2: two different gradients as ", to_string(push));
   }
   kept = *gradient;
   if (is_quantized(message.compression)) step.unquantized_norm = made.norm;
@@ -233,7 +234,7 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
     step.first = stream.pushed;
     stream.pushed += step.taken;
     if (stream.pushed > stream.positions.size())
-      return "promise 6: a push of samples without a lease";
+      return "invariant 6: a push of samples without a lease";
   }
   return {};
 }
@@ -256,21 +257,21 @@ std::string UpdateChecker::complete(const PushId& push) const {
   const bool is_complete =
       step != steps_.end() && std::ranges::all_of(step->second.arrived, std::identity{});
   if (is_complete) return {};
-  return cat("promise 2: the policy is told of ", to_string(push), " before all servers hold it");
+  return cat("invariant 2: the policy is told of ", to_string(push), " before all servers hold it");
 }
 
 // ---- decisions ----
 
 std::string UpdateChecker::decide(const protocol::Decide& decide) {
   if (decide.number == 0 || decide.number > decides_.size() + 1) {
-    return cat("promise 2: decision ", decide.number, " after ", decides_.size());
+    return cat("invariant 2: decision ", decide.number, " after ", decides_.size());
   }
   const bool is_known =
       decide.number <= decides_.size() && decides_[decide.number - 1] == without_norms(decide);
   if (is_known && (!is_new_coordinator_ || decide.number <= std::ranges::max(decided_))) return {};
   if (std::exchange(is_new_coordinator_, false)) {
     if (std::ranges::max(decided_) >= decide.number) {
-      return cat("promise 2: decision ", decide.number, " was carried out, and is made anew");
+      return cat("invariant 2: decision ", decide.number, " was carried out, and is made again");
     }
     go_back_to(decide.number - 1);
     for (const auto& [worker, in_flight] : going_on_) {
@@ -278,7 +279,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
     }
   }
   if (decide.number <= decides_.size()) {
-    return cat("promise 2: decision ", decide.number, " is not what it was");
+    return cat("invariant 2: decision ", decide.number, " is not what it was");
   }
   if (!decides_.empty()) skipped_ = decides_.back().progress.samples_skipped;
   decides_.push_back(without_norms(decide));
@@ -294,7 +295,7 @@ std::string UpdateChecker::decide(const protocol::Decide& decide) {
   for (const PushId& push : decide.drop) {
     Step& step = steps_[push];
     if (step.applied_in > 0)
-      return cat("promise 2: dropped after it was applied: ", to_string(push));
+      return cat("invariant 2: dropped after it was applied: ", to_string(push));
     dropped_.insert(push);
     if (std::exchange(step.is_dropped, true)) continue;  // A new coordinator drops it again.
     if (streams_.contains({push.worker, push.incarnation})) give_back(push, step);
@@ -352,7 +353,7 @@ std::string UpdateChecker::rolled_back(const core::Checkpoint* model,
   const Moment* const then = find(model);
   const Moment* const with_state = find(whole);
   if (then == nullptr || with_state == nullptr)
-    return "promise 2: the run goes back to a model that it never had";
+    return "invariant 2: the run goes back to a model that it never had";
   decides_.clear();
   moments_ = {*then};
   if (model != nullptr) {  // A worker's cached model may be a quantized view of that moment.
@@ -381,7 +382,7 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
   }
   if (steps_.contains(open) && steps_.at(open).applied_in > 0) ++open.step;
   if (open.incarnation != incarnation || open.step != in_flight.step) {
-    return cat("promise 2: worker ", worker, " goes on with a step that is over");
+    return cat("invariant 2: worker ", worker, " goes on with a step that is over");
   }
   steps_.erase(steps_.upper_bound(open), steps_.lower_bound({worker, incarnation + 1, 0}));
   Step& step = steps_.at(open);
@@ -391,13 +392,13 @@ std::string UpdateChecker::let_go_on(WorkerId worker, const protocol::InFlight& 
   Stream& stream = streams_.at({worker, incarnation});
   const std::uint64_t end = core::ps::end_of(in_flight.samples);
   if (end > stream.positions.size())
-    return cat("promise 6: worker ", worker, " has samples of nobody");
+    return cat("invariant 6: worker ", worker, " has samples of nobody");
   stream.positions.resize(end);
   for (std::uint64_t i = in_flight.samples.first; i < end; ++i) {
     if (std::exchange(sample_states_[stream.positions[i]], SampleState::Leased) ==
         SampleState::Free)
       continue;
-    return cat("promise 6: worker ", worker, " goes on with sample ", stream.positions[i],
+    return cat("invariant 6: worker ", worker, " goes on with sample ", stream.positions[i],
                ", which is not free");
   }
   step.first = step.is_pushed ? std::optional(in_flight.samples.first) : std::nullopt;
@@ -441,14 +442,14 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     if (std::string wrong = complete(push); !wrong.empty()) return wrong;
     Step& step = steps_.at(push);
     if (step.applied_in > 0 || step.is_dropped) {
-      return cat("promise 2: applied ", step.is_dropped ? "after it was dropped" : "twice", ": ",
+      return cat("invariant 2: applied ", step.is_dropped ? "after it was dropped" : "twice", ": ",
                  to_string(push));
     }
     step.applied_in = version_ + 1;
     ++pushes_;
     if (code_) continue;
     const std::uint64_t begin = streams_[{push.worker, push.incarnation}].positions[*step.first];
-    if (begin < last) return "promise 4: an update not in the order of batches";
+    if (begin < last) return "invariant 4: an update not in the order of batches";
     last = begin;
     samples += step.samples;
     largest = std::max(largest, step.samples);
@@ -463,7 +464,7 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     put(superstep.begin, superstep.count, SampleState::Applied);
   }
   if (update.weight != samples || update.largest != largest) {
-    return cat("promise 6: an update that weighs ", samples, " says that it weighs ",
+    return cat("invariant 6: an update that weighs ", samples, " says that it weighs ",
                update.weight);
   }
   if (std::string wrong = check_rate(update); !wrong.empty()) return wrong;
@@ -513,7 +514,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const bool is_own_step =
       scenario_.script && unit() == 1 && !scenario_.policy.starts_with("bsp") &&
       !scenario_.policy.starts_with("backup") && !scenario_.policy.starts_with("k_sync");
-  if (is_own_step && update.pushes.size() > 1) return "promise 2: two steps share an update";
+  if (is_own_step && update.pushes.size() > 1) return "invariant 2: two steps share an update";
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
@@ -523,7 +524,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
     share = adam_ ? max_share : std::min(given, max_share);
   }
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
-    return cat("promise 2: a share of ", share, " is backdated as ", backdating.share);
+    return cat("invariant 2: a share of ", share, " is backdated as ", backdating.share);
   if (unit() > 1) return check_part(update);
   const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
   const std::uint64_t whole =
@@ -534,12 +535,12 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const double min_share =
       is_whole ? 1 : std::min(1.0, static_cast<double>(update.weight) / static_cast<double>(whole));
   if (std::max<double>(share, update.share) < min_share - 1e-6 || share > 1) {
-    return cat("promise 2: an update that weighs ", update.weight, " has a share of ", share);
+    return cat("invariant 2: an update that weighs ", update.weight, " has a share of ", share);
   }
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
   if (has_rate(update, per_update ? base : base * share)) return {};
-  return cat("promise 2: an update with the learning rate ", update.lr, ", base ", base, ", share ",
-             share);
+  return cat("invariant 2: an update with the learning rate ", update.lr, ", base ", base,
+             ", share ", share);
 }
 
 // Late gradients cool down before the run or an epoch ends. The ramp covers at most 5 % of it.
@@ -562,17 +563,18 @@ std::string UpdateChecker::check_part(const protocol::Update& update) const {
   const bool is_next = update.weight == unit() &&
                        std::ranges::count(applied, SampleState::Applied) == std::ssize(applied);
   if (scenario_.policy == "bsp" && !is_next && decides_.back().progress.samples_skipped == 0)
-    return cat("promise 4: version ", version_ + 1, " is not a step of one machine");
+    return cat("invariant 4: version ", version_ + 1, " is not a step of one machine");
   const bool per_update = scenario_.run.lr_scale == optim::LrScale::PerUpdate;
   const double rate = per_update ? 1 : std::min(1.0F, ratio(update.weight, unit()));
   if (has_rate(update, rate)) return {};
-  return cat("promise 2: an update of ", update.weight, " samples has the rate ", update.lr);
+  return cat("invariant 2: an update of ", update.weight, " samples has the learning rate ",
+             update.lr);
 }
 
 // Repeats the server's arithmetic, one number at a time.
 std::string UpdateChecker::decode(const protocol::Update& update, std::vector<float>& mean) {
   const auto weights = code_->linear->decoding_of(code_->slots_of(update.pushes));
-  if (!weights) return cat("promise 7: ", to_string(weights.error()));
+  if (!weights) return cat("invariant 7: ", to_string(weights.error()));
   if (is_low_rank_) return {};
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
     const std::uint64_t size = cuts_[s + 1] - cuts_[s];
@@ -630,7 +632,7 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
     error = std::max(error, std::abs(sum[i] - static_cast<double>(mean[i])));
   }
   if (error <= 1e-5 * std::max(1e-3, size)) return {};
-  return cat("promise 7: the decoded mean is off by ", error, ", the gradients are up to ", size);
+  return cat("invariant 7: the decoded mean is off by ", error, ", the gradients are up to ", size);
 }
 
 // Does what torch.nn.utils.clip_grad_norm_ does. The norm of a single push comes from its worker,
@@ -643,7 +645,7 @@ std::string UpdateChecker::clip(const protocol::Update& update, std::vector<floa
   if (unquantized && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
   const double norm = update.norm.value_or(std::sqrt(square));
   if (std::abs(norm - std::sqrt(square)) > 1e-4 * norm + 1e-12)
-    return cat("promise 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);
+    return cat("invariant 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);
   const double scale = std::min(1.0, static_cast<double>(scenario_.max_norm) / (norm + 1e-6));
   for (float& value : mean) value *= static_cast<float>(scale);
   return {};
@@ -680,10 +682,10 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
   const auto version = versions_.find(head.version);
   const std::span<const float> sent = floats(payload);  // A checkpoint adds the optimizer's state.
   const std::size_t size = cuts_[server + 1] - cuts_[server];
-  if (version == versions_.end()) return cat("promise 2: there is no version ", head.version);
+  if (version == versions_.end()) return cat("invariant 2: there is no version ", head.version);
   const std::span<const float> exact = shard_of(version->second, server);
   if (head.format.has_exact && (sent.size() < size || !same_bits(sent.first(size), exact))) {
-    return cat("promise 2: server ", server, " sends other parameters than those of version ",
+    return cat("invariant 2: server ", server, " sends other parameters than those of version ",
                head.version);
   }
   if (head.format.view == 0) return {};
@@ -693,17 +695,18 @@ std::string UpdateChecker::served(std::uint32_t server, const protocol::Paramete
 std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t index) {
   const std::uint64_t decided = server.decided();
   if (decided == decided_[index]) return {};
-  if (decided < decided_[index]) return cat("promise 2: server ", index, " goes back");
-  if (decided >= moments_.size()) return cat("promise 2: server ", index, " is ahead of decisions");
+  if (decided < decided_[index]) return cat("invariant 2: server ", index, " goes back");
+  if (decided >= moments_.size())
+    return cat("invariant 2: server ", index, " is ahead of decisions");
   decided_[index] = decided;
   Moment& moment = moments_[decided];
   if (server.version() != moment.version) {
-    return cat("promise 2: server ", index, " has version ", server.version(), " after decision ",
+    return cat("invariant 2: server ", index, " has version ", server.version(), " after decision ",
                decided, ", not ", moment.version);
   }
   if (is_low_rank_) return adopt(server, index, moment);
   if (!same_bits(server.parameters(), shard_of(moment.parameters, index))) {
-    return cat("promise 2: the parameters of server ", index, " after decision ", decided,
+    return cat("invariant 2: the parameters of server ", index, " after decision ", decided,
                " are not those of the oracle");
   }
   return {};
@@ -715,7 +718,7 @@ std::string UpdateChecker::adopt(const core::ps::Server& server, std::uint32_t i
                                  Moment& moment) {
   const auto there = server.parameters();
   const auto here = shard_of(moment.parameters, index);
-  if (there.size() != here.size()) return cat("promise 2: server ", index, " has another shard");
+  if (there.size() != here.size()) return cat("invariant 2: server ", index, " has another shard");
   float off = 0;
   for (std::size_t i = 0; i < there.size(); ++i) {
     const float each = std::abs(there[i] - here[i]);
@@ -723,7 +726,7 @@ std::string UpdateChecker::adopt(const core::ps::Server& server, std::uint32_t i
   }
   const float moved = moved_[moment.version];
   if (!(off <= 5e-3F * moved + 1e-5F)) {
-    return cat("promise 7: after version ", moment.version, " server ", index, " is off by ", off,
+    return cat("invariant 7: after version ", moment.version, " server ", index, " is off by ", off,
                " where the plain sum moves by ", moved);
   }
   const auto put = [&](std::vector<float>& parameters) {
@@ -745,31 +748,31 @@ std::string UpdateChecker::check_script_end() const {
   const bool may_end_early = scenario_.may_fail || (!breaks.empty() && breaks.front());
   for (std::uint64_t i = end; i < sample_states_.size(); ++i) {
     if (sample_states_[i] == SampleState::Applied)
-      return cat("promise 6: batch ", i, " is trained after the end");
+      return cat("invariant 6: batch ", i, " is trained after the end");
   }
   if (samples_ == end || may_end_early) return {};
-  return cat("promise 6: ", samples_, " of the scripts' ", end, " batches are applied");
+  return cat("invariant 6: ", samples_, " of the scripts' ", end, " batches are applied");
 }
 
 std::string UpdateChecker::at_end(const core::RunStats& stats,
                                   const std::vector<float>& parameters) const {
   if (!same_bits(parameters, parameters_)) {
-    return "promise 2: the parameters at the end are not those of the oracle";
+    return "invariant 2: the parameters at the end are not those of the oracle";
   }
-  if (stats.version != version_) return "promise 2: the version at the end is another";
+  if (stats.version != version_) return "invariant 2: the version at the end is another";
   const auto applied =
       static_cast<std::uint64_t>(std::ranges::count(sample_states_, SampleState::Applied));
   if (stats.samples.applied != samples_ / unit() || applied != samples_) {
-    return "promise 6: the samples are miscounted";
+    return "invariant 6: the samples are miscounted";
   }
   std::uint64_t stale = 0;
   for (const auto& [staleness, count] : stats.pushes.staleness) stale += count;
   const bool is_counted = had_takeover_ || (stats.pushes.applied == pushes_ && stale == pushes_);
-  if (!is_counted) return "promise 6: the pushes are miscounted";
+  if (!is_counted) return "invariant 6: the pushes are miscounted";
   if (scenario_.script) return check_script_end();
   if (stats.target_reached && scenario_.run.evaluation.stop_at_target) return {};
   if (samples_ + stats.samples.skipped == scenario_.run.samples) return {};
-  return cat("promise 6: ", samples_, " of ", scenario_.run.samples, " samples are applied");
+  return cat("invariant 6: ", samples_, " of ", scenario_.run.samples, " samples are applied");
 }
 
 }  // namespace paceline::sim

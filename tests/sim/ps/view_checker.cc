@@ -39,11 +39,11 @@ std::string ViewChecker::served(Shard shard, std::span<const ShardPart> parts,
       const std::vector<float> before = view;
       codec.decode(rest.first(codec.size()), before, view);
       if (rest.size() == codec.size() && !is_one_rounding(format.type, shard.exact, before, view))
-        return cat("promise 2: a quantized pull is too far from version ", head.version);
+        return cat("invariant 2: a quantized pull is too far from version ", head.version);
     }
   }
   const auto [known, is_new] = numbered_.try_emplace({format.server_process, format.view}, view);
-  if (!has_bits_of(known->second, view)) return "promise 2: two different views have one number";
+  if (!has_bits_of(known->second, view)) return "invariant 2: two different views have one number";
   if (is_new)
     views_.emplace(head.version, View{shard.begin, {shard.exact.begin(), shard.exact.end()}, view});
   return {};

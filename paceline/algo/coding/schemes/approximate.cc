@@ -105,7 +105,7 @@ Made make_approximate(Options& options, std::uint32_t workers, std::uint64_t) {
   if (stragglers >= workers) {
     return fail(Code::InvalidArgument,
                 cat("approximate: s=", stragglers, " of ", workers, " workers leaves nobody"),
-                cat("take s below ", workers));
+                cat("use s below ", workers));
   }
   std::string spec = cat("approximate:s=", stragglers, ",d=", load, ",placement=", placement);
   if (placement == "cyclic") {

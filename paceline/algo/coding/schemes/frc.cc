@@ -24,7 +24,7 @@ Made make_frc(Options& options, std::uint32_t workers, std::uint64_t) {
   if (workers % size != 0) {
     return fail(Code::InvalidArgument,
                 cat("frc:s=", stragglers, " needs groups of ", size, " workers, and ", workers,
-                    " is no multiple of it"),
+                    " is not a multiple of that"),
                 cat("take ", neighbours(workers, size), " workers, or 'grouped:s=", stragglers,
                     "', which takes any number"));
   }

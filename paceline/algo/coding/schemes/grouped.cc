@@ -117,7 +117,7 @@ Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t straggl
     return fail(Code::InvalidArgument,
                 cat(what, " has ", fixed(1.0 * workers * load * components, 0),
                     " weights (at most ", fixed(kMaxWeights, 0), ")"),
-                "take a smaller d");
+                "use a smaller d");
   }
   auto inner = components > 1 ? make_inner(load, components) : nullptr;
   const double worst = inner ? inner->worst_amplification() : 1;
@@ -127,7 +127,7 @@ Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t straggl
                     " is ill-conditioned: in a bad set of survivors a group magnifies "
                     "rounding ",
                     times(worst), " (at most ", kMaxOfGroup, ")"),
-                cat("take a smaller d, down to d=", stragglers + 1, ", or a smaller s"));
+                cat("use a smaller d, down to d=", stragglers + 1, ", or a smaller s"));
   }
   auto groups = make_groups(workers, load);
   std::vector<std::vector<double>> encoding;

@@ -55,7 +55,7 @@ Made make_heterogeneous(Options& options, std::uint32_t workers, std::uint64_t s
     return fail(status.error());
   }
   if (!text) {
-    return fail(Code::InvalidArgument, "heterogeneous needs speeds, one a worker",
+    return fail(Code::InvalidArgument, "heterogeneous needs speeds, one per worker",
                 "write for example 'heterogeneous:s=1,speeds=1/1/2/4'");
   }
   const auto speeds = parse_speeds(*text, workers);

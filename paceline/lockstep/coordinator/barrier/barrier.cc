@@ -174,7 +174,7 @@ void Barrier::announce_loss(const BestReplica& best) {
     return run_.roster.at(id).health >= Health::Corrupt;
   });
   const char* const why =
-      has_garbage ? "the newer weights are garbage" : "the workers with newer weights are lost";
+      has_garbage ? "the newer weights are corrupt" : "the workers with newer weights are lost";
   const std::string steps =
       dropped <= 1 ? "any later steps" : cat(is_estimate ? "at least " : "", dropped, " steps");
   run_.out.log(Level::Warning, going_back(cat("step ", best.position.step), steps, why));
@@ -202,7 +202,7 @@ void Barrier::complete(const BestReplica& best) {
   run_.findings.take(
       {protocol::Finding::Effect::Unchecked, "ended_without_main",
        cat("another worker's script has ended the training at step ", best.position.step,
-           ", while the main worker sat out. If that is too early, see its log")});
+           ", while the main worker was idle. If that is too early, see its log")});
 }
 
 // These scripts cannot go back to their first epoch.

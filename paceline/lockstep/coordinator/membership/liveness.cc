@@ -33,7 +33,7 @@ void Liveness::update(const Machines::Change& change) {
   slots_.resize(std::max<std::size_t>(run_.machines.ranks(), run_.stats.workers.size()));
   run_.metrics.resize(slots_.size());
   for (const WorkerId worker : change.gone) {
-    PACELINE_CHECK(!run_.roster.find(worker), "a worker of a lost machine is no member");
+    PACELINE_CHECK(!run_.roster.find(worker), "a worker of a lost machine is not a member");
     if (!std::exchange(slots_[worker.value].is_gone, true))
       grace_ = {run_.options.timeouts.workers};
     stop_awaiting(worker);

@@ -25,7 +25,8 @@ std::optional<protocol::Finding> MergeAdvisor::review(std::span<const Candidate>
   std::ranges::sort(gains_);
   return protocol::Finding{
       protocol::Finding::Effect::Note, "slow_link",
-      cat("the network is too slow for exact steps. With --merge the steps would probably be ",
+      cat("the network is too slow for synchronous steps. With --merge the steps would probably "
+          "be ",
           fixed(gains_[kEstimates / 2], 1),
           " times as fast, but merging changes the result. To try it, stop the run with Ctrl+C, "
           "and resume it with --merge")};

@@ -18,10 +18,9 @@ Repairs::Needs Repairs::take(const ClosedRound& closed, bool audit_explains_drif
   const DriftCheck::Comparison& comparison = closed.comparison;
   if (comparison.corrupt) {
     members_.invalidate_replica(*comparison.corrupt, Health::Corrupt);
-    run_.guard.record_strike(
-        *comparison.corrupt, AlertKind::Drift,
-        "has corrupted its own weights after an exchange. It gets a copy from a healthy "
-        "worker, and no garbage has reached the others");
+    run_.guard.record_strike(*comparison.corrupt, AlertKind::Drift,
+                             "has corrupted its own weights after an exchange. It gets a copy from "
+                             "a healthy worker, and no corrupt values have reached the others");
   }
   Needs needs;
   if (comparison.has_own_gradients) needs.rule = keep_steps_whole();
@@ -62,10 +61,9 @@ void Repairs::discard_replica(WorkerId worker, const Error& why) {
     return member.has_replica() && member.report->position.step >= run_.progress.step();
   });
   if (is_another_left || run_.progress.failure()) return;
-  std::string text =
-      cat(to_string(why),
-          ". If the script also diverges alone, start a new run with a lower learning "
-          "rate: --resume keeps the old rate");
+  std::string text = cat(to_string(why),
+                         ". If the script also diverges alone, start a new run with a lower "
+                         "learning rate: --resume keeps the old learning rate");
   if (run_.liveness.ranks() > 1 && job_.script.checked_batch > 0)
     text += ". If its loss is undefined on a part of a batch, add --split-batches off";
   run_.progress.fail(text);
@@ -98,7 +96,7 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
   bool needs_copy = false;
   for (const auto& [worker, drift] : drifts) {
     std::string text = cat("the weights of ", name_of(run_.stats, worker),
-                           " differ from the others by ", fixed(100 * drift.distance, 4), " %");
+                           " differ from the others by ", fixed(100 * drift.distance, 4), "%");
     if (!drift.is_gross())
       run_.metrics.add_difference({drift.is_rounding() ? "rounding" : "drift", text});
     if (!run_.roster.find(worker) || !drift.needs_copy(price, to_seconds(elapsed))) continue;

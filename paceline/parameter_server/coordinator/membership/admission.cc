@@ -40,7 +40,8 @@ void Admission::restore(std::uint32_t server, const protocol::Configure& configu
   if (had_state && server == 0 &&
       !std::ranges::equal(configure.optimizer_configs, checkpoint.optimizer_configs,
                           keep_same_state)) {
-    out_.log(Level::Warning, "the optimizer differs from the checkpoint's, and starts afresh");
+    out_.log(Level::Warning,
+             "the optimizer differs from the checkpoint's, and starts with an empty state");
   }
   out_.send(server_node(server),
             protocol::Initialise{

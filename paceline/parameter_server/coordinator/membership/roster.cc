@@ -142,7 +142,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   }
   const std::uint64_t floats = float_count(join.tensors);
   if (floats != join.parameter_count) {
-    return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " numbers, not ",
+    return misfit(cat("its ", join.tensors.size(), " tensors have ", floats, " values, not ",
                       join.parameter_count));
   }
   if (auto ok = has_model() ? check_agreement(join, first_) : fits(join.tensors); !ok) return ok;

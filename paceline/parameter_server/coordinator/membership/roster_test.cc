@@ -70,7 +70,7 @@ TEST_F(RosterTest, RefusesAnotherModelAndSaysWhatDiffers) {
   renamed[1].name = "variance";
   EXPECT_THAT(why(join(9, renamed)), HasSubstr("'variance'"));
   std::vector<Tensor> shorter(kTensors.begin(), kTensors.end() - 1);
-  EXPECT_THAT(why(join(9, shorter)), HasSubstr("9 numbers, not 10"));
+  EXPECT_THAT(why(join(9, shorter)), HasSubstr("9 values, not 10"));
   protocol::Join data = join(9);
   data.dataset_size = 99;
   EXPECT_THAT(why(data), HasSubstr("99 samples, the run's has 100"));

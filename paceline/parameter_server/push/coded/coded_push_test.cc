@@ -97,7 +97,7 @@ TEST(CodedPush, AGradientThatCannotBeEncodedEndsTheWorker) {
   EXPECT_THAT(why(), HasSubstr("partition 1 of step 0: the gradient is not finite"));
   source.is_infinite_at.clear();
   source.is_huge_at = {order.sample_at(0), order.sample_at(8)};
-  EXPECT_THAT(why(), HasSubstr("finite gradients are encoded into is not finite"));
+  EXPECT_THAT(why(), HasSubstr("gradients are finite, but their code word is not"));
 }
 
 }  // namespace coded_push_test

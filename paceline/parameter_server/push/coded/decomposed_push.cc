@@ -67,7 +67,7 @@ class DecompositionMerger final : public PushMerger {
 
   Status check(const protocol::Push&, const Payload& payload, Version) override {
     if (size_of(payload) % sizeof(float) != 0)
-      return fail(Code::InvalidArgument, "its code word ends within a number");
+      return fail(Code::InvalidArgument, "its code word ends within a float");
     return coding::check_decomposed(floats(payload), tensors_);
   }
 

@@ -88,10 +88,10 @@ std::vector<std::span<const float>> Partitions::of_shard(std::size_t shard) cons
 
 Status check_encoded(std::span<const float> payload) {
   if (is_finite(payload)) return {};
-  return fail(Code::InvalidArgument,
-              "what this worker's finite gradients are encoded into is not finite; it would spoil "
-              "the sum of all",
-              "if training has diverged, lower optimizer.lr");
+  return fail(
+      Code::InvalidArgument,
+      "this worker's gradients are finite, but their code word is not, and would corrupt the sum",
+      "if training has diverged, lower optimizer.lr");
 }
 
 }  // namespace paceline::core::ps::coded
