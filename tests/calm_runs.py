@@ -37,7 +37,8 @@ DELAYS = (
 TROUBLES = (
     r"(reason|doubt|alerts): ",
     r".*(sharing|slicing) has changed ",
-    r".*(is lost|is out|is back|is still working|has failed|not answer|cannot be reached|no longer responds|trying again)",
+    r".*(is lost|is out|is back|is still working|has failed)",
+    r".*(not answer|cannot be reached|no longer responds|trying again)",
     r"(?!worker 0 on .* is the main worker).*from now on",  # With -np 0, a calm run names its first main worker.
     r".*(If it still trains|cannot clean up|goes on without|killing what still runs|--sync elastic_bsp)",
 )

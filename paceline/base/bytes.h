@@ -8,7 +8,7 @@
 
 namespace paceline {
 
-// A tensor travels in a buffer. The buffer comes from a pool or from shared memory. A worker writes
+// A buffer carries a tensor. The buffer comes from a pool or from shared memory. A worker writes
 // its gradient in place and a server reads it in place. The last handle releases the buffer.
 class Buffer {
  public:

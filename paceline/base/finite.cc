@@ -17,7 +17,8 @@ namespace {
 
 // Without its sign, a float that is infinite or NaN is the largest as an integer.
 constexpr std::uint32_t kInfinity = 0x7f800000;
-// Fewest floats for which the copy bypasses the caches, which would first read the old values.
+// Minimum number of floats for which the copy bypasses the caches, which would first read the old
+// values.
 constexpr std::size_t kLarge = 1 << 20;
 
 PACELINE_VECTOR_CLONES

@@ -7,7 +7,7 @@ namespace paceline {
 // Returns true if no number is infinite or NaN. It runs as fast as memory can be read.
 bool is_finite(std::span<const float> values);
 
-// Copies the numbers and returns is_finite(from), in one pass. The spans have the same size and do
+// Copies the values and returns is_finite(from), in one pass. The spans have the same size and do
 // not overlap.
 bool copy_finite(std::span<const float> from, std::span<float> to);
 

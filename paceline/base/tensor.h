@@ -54,7 +54,7 @@ inline std::uint64_t float_count(std::span<const Tensor> tensors) {
   return count;
 }
 
-// The servers treat all numbers in one part of a shard alike.
+// The servers treat all values in one part of a shard alike.
 struct ShardPart {
   std::uint64_t count = 0;
   TensorKind kind = TensorKind::Trained;

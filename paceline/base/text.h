@@ -67,8 +67,8 @@ std::string_view folder_of(std::string_view path);
 std::optional<std::uint64_t> parse_uint(std::string_view text);
 std::optional<double> parse_double(std::string_view text);
 
-// Returns the candidate with the least edit distance, for "did you mean". It returns an empty text
-// if the distance is above a third of the length.
+// Returns the candidate with the smallest edit distance, for "did you mean". It returns an empty
+// text if the distance is above a third of the length.
 std::string nearest(std::string_view word, std::span<const std::string> candidates);
 
 std::string seconds_text(Duration duration);  // "15 s"

@@ -106,7 +106,7 @@ struct ClusterMap {
   HostId leader = 0;              // Host of the coordinator and the evaluator.
   std::uint64_t coordinator = 0;  // Number of coordinators before the present one.
   Engine engine = Engine::ParameterServer;
-  // Grows when all servers begin anew from the best model that is left.
+  // Grows when all servers start again from the best model that is left.
   std::uint64_t generation = 0;
   std::vector<HostId> shards = {};  // The host of each server, or of each aggregator.
   std::uint32_t main_worker = 0;  // The worker whose script prints and saves. The run ends with it.

@@ -390,8 +390,8 @@ void Consensus::on(HostId from, const Append& append) {
 
 // A two-host run has split, both hosts have led, and now they hear each other again. Returns true
 // if this host must step down. If both hosts compared their progress, they could disagree, because
-// training goes on while the messages travel. So only one host compares: the one whose run has
-// gained further voters, or else the one with the lower id.
+// training goes on while the messages are in flight. So only one host compares: the one whose run
+// has gained further voters, or else the one with the lower id.
 bool Consensus::yields_to(HostId rival, const Append& append) {
   const ClusterMap& other = *append.map;
   if (overrules_ == rival || (append.term < term_ && is_up_to_date(rival))) return false;

@@ -8,7 +8,7 @@ namespace paceline::core::agent {
 namespace {
 
 // Between two steps, all scripts run the same code on the same data, such as a validation. Before
-// the first step, two cards may just have the same broken driver.
+// the first step, two GPUs may just have the same broken driver.
 bool share_samples(const DeviceFailed& one, const DeviceFailed& other) {
   if (one.training != other.training || one.step != other.step) return false;
   if (one.begin == one.end && other.begin == other.end) return one.step > 0;

@@ -6,7 +6,7 @@
 
 namespace paceline::core::agent {
 
-// A broken card and a script's broken kernel raise the same errors. So the first such error only
+// A broken GPU and a script's broken kernel raise the same errors. So the first such error only
 // costs its worker, and another worker gets the samples. This returns the run's end if that
 // worker's device has failed on them too.
 //

@@ -15,7 +15,8 @@ namespace {
 constexpr std::size_t kLongestName = 64;
 constexpr std::size_t kLongestKey = 64;
 constexpr std::size_t kLongestAddress = 262;
-// Most lost hosts that a run remembers when others join. A restarted agent is a new host each time.
+// Maximum number of lost hosts that a run remembers when others join. A restarted agent is a new
+// host each time.
 constexpr std::ptrdiff_t kLostHostsKept = 16;
 // Each worker has its own links, and so its own share of the first host's memory.
 constexpr std::uint32_t kMaxUntrustedWorkers = 16;

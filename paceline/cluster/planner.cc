@@ -224,7 +224,7 @@ void Planner::watch_coordinator(ClusterMap& map) {
 }
 
 // If the coordinator is lost, a new one reads the run's state from the servers or the workers. If a
-// shard is lost, all servers begin anew from the newest model. Returns false if neither helps.
+// shard is lost, all servers start again from the newest model. Returns false if neither helps.
 bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) {
   const Child* const child = parts_.children.find(kCoordinator);
   // The coordinator has the whole last model, and it may be written already.

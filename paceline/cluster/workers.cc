@@ -145,7 +145,7 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
 
   ++slot.report.deaths;
   slot.report.last = death_of(*child.ended);
-  // Leaving on request is no failure, and the run has said why it refuses a worker.
+  // Leaving on request is not a failure, and the run has said why it refuses a worker.
   if (has_left(child) || child.refusal) slot.report.last.exit_code = 0;
   slot.report.out_of_memory = child.out_of_memory;
   slot.report.device_failure = child.device_failure;

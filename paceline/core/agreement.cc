@@ -20,7 +20,7 @@ namespace {
 using protocol::Fact;
 using protocol::Profile;
 
-// Most differences of one topic that a message names.
+// Maximum number of differences of one topic that a message names.
 constexpr std::size_t kNamedReasons = 2;
 constexpr std::size_t kNamedWarnings = 6;
 constexpr std::size_t kLongestValue = 120;  // bytes

@@ -11,7 +11,7 @@ namespace paceline::core {
 // from s * positions on in the run's stream. C++ workers and whole batches have one position.
 struct BatchSplit {
   std::uint64_t positions = 1;
-  std::uint64_t min_part = 1;  // Fewest positions in a part.
+  std::uint64_t min_part = 1;  // Minimum number of positions in a part.
 
   // Reads protocol::Join::start. Checkpoints and statistics have that text too.
   static BatchSplit of(const std::string& start);

@@ -16,8 +16,8 @@ Failure failure_of(NodeId node, FailureCause cause, std::string_view text);
 Failure failure_of(const ProcessDied& died);
 // Adds the failure to the list, which keeps only the first and the last ones of a long run.
 void add_failure(RunStats& stats, Failure failure);
-// The run kills a process that hangs, and that death is no second failure. Returns true if `death`
-// is the end of the hang in `known`, and notes it there.
+// The run kills a process that hangs, and that death is not a second failure. Returns true if
+// `death` is the end of the hang in `known`, and notes it there.
 bool absorbs(Failure& known, const Failure& death);
 
 // Returns true if the user has pressed Ctrl+C twice, and does not want to wait for the model.

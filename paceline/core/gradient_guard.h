@@ -14,11 +14,11 @@
 // a healthy worker a huge gradient too.
 namespace paceline::core {
 
-// Keeps the garbage of one bad machine out of the model (ADR 16).
+// Keeps the corrupt gradients of one bad machine out of the model (ADR 16).
 //
-// A norm far above those of the other workers and of earlier steps may be garbage, or a loss spike.
-// So the run leaves the push out, and other workers compute its samples. If they get an outlier
-// too, it was a spike, and nobody is blamed. Otherwise the first worker gets a strike.
+// A norm far above those of the other workers and of earlier steps may mean a corrupt gradient, or
+// a loss spike. So the run leaves the push out, and other workers compute its samples. If they get
+// an outlier too, it was a spike, and nobody is blamed. Otherwise the first worker gets a strike.
 //
 // For example, worker 2 reports a norm of 5,000 where 3 is usual. It becomes the suspect, and
 // worker 0 computes the same samples. A norm of 4,900 clears worker 2, and a norm of 3 gives it a

@@ -82,7 +82,7 @@ class Evaluation {
   virtual Result<EvaluationResult> evaluate(std::span<const float> parameters) = 0;
 };
 
-// One thread of the laboratory trains and measures with these.
+// One thread of the simulator trains and measures with these.
 struct Sources {
   std::unique_ptr<GradientSource> gradients;
   std::unique_ptr<Evaluation> evaluation;  // Null if nothing is measured.

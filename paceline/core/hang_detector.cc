@@ -79,7 +79,7 @@ HangDetector::Diagnosis HangDetector::judge_load(WorkerId worker, Duration laste
   return is_hung ? Diagnosis::Hung : Diagnosis::Healthy;
 }
 
-// A worker that sits out waits anyway, also while the main script does what follows its training.
+// A worker that is idle waits anyway, also while the main script does what follows its training.
 HangDetector::Diagnosis HangDetector::judge_own_code(WorkerId worker, Duration lasted,
                                                      Duration idle) const {
   const Duration limit = kTimeoutsForScript * timeout_;

@@ -16,8 +16,8 @@ struct Copies {
   double peak = 0;
 };
 
-// An exact step has the flat gradient, the buckets that go up and the means that come down. Merges
-// have their base, which may lie on a GPU.
+// A synchronous step has the flat gradient, the buckets that go up and the means that come down.
+// Merges have their base, which may lie on a GPU.
 Copies lockstep_copies(const HostLoad& load) {
   const double workers = load.workers;
   if (load.all_workers == 1) return {0, 4};

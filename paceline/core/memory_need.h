@@ -19,7 +19,7 @@ struct OwnMemory {
 // What one host does in a run.
 struct HostLoad {
   bool is_lockstep = true;
-  std::uint64_t parameters = 0;   // Number of floats that travel.
+  std::uint64_t parameters = 0;   // Number of floats that are sent.
   bool merges = false;            // Lockstep only, as in lockstep::UserChoices.
   bool forces_sharing = false;    // Likewise.
   std::uint32_t workers = 1;      // On this host.
@@ -34,7 +34,7 @@ struct HostLoad {
 
 // Both numbers count bytes of all the host's processes. They leave out activations, data and code.
 struct MemoryNeed {
-  std::uint64_t minimum = 0;  // Fewest bytes with which the run can train as asked.
+  std::uint64_t minimum = 0;  // Minimum number of bytes with which the run can train as asked.
   std::uint64_t peak = 0;     // Estimated bytes if all workers train, with checkpoints.
 };
 MemoryNeed memory_need(const HostLoad& load);

@@ -93,7 +93,7 @@ struct WorkerStats {
   Contribution applied;
   Contribution supplied;     // `applied` when the samples ran out, with at least one push.
   std::string machine = {};  // Name of its host. Empty until the worker joins.
-  std::uint64_t limit = 0;   // Most samples that fit into its memory at once. 0 means unknown.
+  std::uint64_t limit = 0;   // Maximum samples in its memory at once. 0 means unknown.
   Lateness late = {};
   std::uint64_t pushed_bytes = 0;      // Its part of ByteCounts::pushed.
   protocol::ScriptTiming timing = {};  // Its script's latest report, under a policy.
@@ -192,12 +192,12 @@ struct CheckpointStats {
 struct LayerStats {
   std::string name;
   TensorShape shape;
-  std::uint32_t rank = 0;    // 0: the layer travels plainly.
+  std::uint32_t rank = 0;    // 0: the layer is sent uncompressed.
   std::uint64_t floats = 0;  // Size of one gradient at that rank.
   bool operator==(const LayerStats&) const = default;
 };
 
-// Gives the floats that travel for a matrix of this rank, or null if it travels plainly.
+// Gives the floats that are sent for a matrix of this rank, or null if it is sent uncompressed.
 using LowRankSize = std::function<std::optional<std::uint64_t>(const TensorShape&, std::uint32_t)>;
 // Returns the largest matrices among the tensors that have an entry in `ranks`.
 std::vector<LayerStats> largest_layers(std::span<const Tensor> tensors,
@@ -305,7 +305,7 @@ struct RunStats {
   bool operator==(const RunStats&) const = default;
 };
 
-// Returns the least v such that at least `share` of the pushes have a staleness of at most v.
+// Returns the smallest v such that at least `share` of the pushes have a staleness of at most v.
 // Returns 0 if there are no pushes.
 std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, double share);
 

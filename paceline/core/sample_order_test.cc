@@ -18,7 +18,7 @@ std::vector<std::uint64_t> epoch_of(const SampleOrder& order, std::uint64_t epoc
   return samples;
 }
 
-// Promise 6: every sample of an epoch once.
+// Invariant 6: every sample of an epoch once.
 TEST(SampleOrder, IsAShuffleOfTheSetInEveryEpoch) {
   for (const std::uint64_t size : {1U, 2U, 3U, 4U, 5U, 15U, 16U, 17U, 33U, 1000U, 60'000U}) {
     const SampleOrder order(7, size);

@@ -28,7 +28,7 @@ constexpr std::uint64_t max_state_bytes(std::uint64_t parameters) {
 // Invariant: at most one window is sent and not taken.
 class Sender {
  public:
-  // Sends the first window. The parts travel as one payload.
+  // Sends the first window. The parts are sent as one payload.
   Sender(NodeId to, std::uint64_t number, std::vector<Payload> parts, std::uint64_t window_bytes,
          Outbox& out);
 

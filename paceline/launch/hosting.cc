@@ -351,7 +351,7 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
   say_trouble(result);
 }
 
-// A C++ model can diverge while all its numbers stay finite. A smaller rise of the loss only gets a
+// A C++ model can diverge while all its values stay finite. A smaller rise of the loss only gets a
 // warning, because an outlier in the data can cause it too.
 void check_divergence(HostResult& result) {
   constexpr double kDivergedFactor = 1000;

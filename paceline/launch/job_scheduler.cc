@@ -72,7 +72,7 @@ constexpr std::array kPlainNamesOfTorchrun{
     "GROUP_RANK", "GROUP_WORLD_SIZE", "ROLE_RANK",  "ROLE_WORLD_SIZE",
     "ROLE_NAME",  "MASTER_ADDR",      "MASTER_PORT"};
 
-// Launchers such as Kubeflow imitate torchrun, and set only its plain names.
+// Launchers such as Kubeflow emulate torchrun, and set only its plain names.
 bool has_ranks_of_torchrun() {
   if (!variable("TORCHELASTIC_RUN_ID").empty()) return true;
   const auto size = parse_uint(variable("WORLD_SIZE"));
@@ -103,7 +103,7 @@ Result<JobScheduler> look_for(const Variables& its) {
   const bool is_here = !variable(its.mark).empty();
   const auto number = parse_uint(rank);
   const auto count = parse_uint(size);
-  // A shell inside a Slurm job has a rank too, and is no step of it. A RANK without a size is
+  // A shell inside a Slurm job has a rank too, and is not a step of it. A RANK without a size is
   // the user's own variable.
   if (!is_here && (std::string_view(its.name) == "Slurm" || size.empty())) return JobScheduler{};
   const std::string they_say = cat(its.rank, "=", rank, " and ", its.size, "=", size);

@@ -137,7 +137,7 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   return {};
 }
 
-// A name that is no file here may be a command in PATH.
+// A name that is not a file here may be a command in PATH.
 std::string path_of_program(const std::string& name) {
   if (name.find('/') != name.npos || !store::is_missing(name)) return name;
   const std::string found = find_in_path(name);

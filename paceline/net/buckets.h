@@ -10,7 +10,7 @@
 #include "paceline/protocol/messages.h"
 
 // A backward pass completes a gradient from its end, and the link would be idle meanwhile. So a
-// payload may travel ahead of its message, in buckets from its end to its beginning. The message
+// payload may be sent ahead of its message, in buckets from its end to its beginning. The message
 // follows the last bucket, and the receiver delivers both as if they had come together.
 //
 // This state belongs to one connection. A new connection sends the whole payload again, so the
@@ -24,7 +24,7 @@ class BucketSender {
   // The payload is final from byte `offset` on. Returns the buckets that can leave now. A higher
   // offset than before withdraws the earlier buckets.
   Buckets advance(const Payload& payload, std::size_t offset);
-  // Returns the remaining buckets, or none if the payload must travel with its message.
+  // Returns the remaining buckets, or none if the payload must be sent with its message.
   Buckets finish(const Payload& payload);
 
  private:

@@ -26,7 +26,7 @@ class EventLoop {
   using Task = std::function<void()>;
   using Clock = std::chrono::steady_clock;
 
-  // Most waiting tasks. post() refuses further ones.
+  // Maximum number of waiting tasks. post() refuses further ones.
   static constexpr std::size_t kMaxTasks = 1U << 16U;
 
   // now() is zero at `epoch`, the start of the run. All processes of a host share the epoch.

@@ -14,7 +14,7 @@ class Identity {
   static Result<Identity> parse(std::string_view secret);
 
   const std::string& secret() const { return secret_; }  // 64 hexadecimal digits.
-  // The SHA-256 of the public key, in hexadecimal digits. It is no secret.
+  // The SHA-256 of the public key, in hexadecimal digits. It is not a secret.
   const std::string& fingerprint() const { return fingerprint_; }
   // Returns the public key and the signature, in hexadecimal digits. It is empty after a failure.
   std::string sign(std::string_view text) const;

@@ -34,7 +34,7 @@ using Local = asio::local::stream_protocol;
 using Clock = std::chrono::steady_clock;
 
 constexpr Duration kAcceptPause = std::chrono::milliseconds(100);
-// Most distinct warnings. Further ones become debug lines.
+// Maximum number of distinct warnings. Further ones become debug lines.
 constexpr std::size_t kMaxWarnings = 64;
 
 protocol::Nonce fresh_nonce() {
@@ -441,7 +441,7 @@ void Transport::Impl::send(NodeId to, const protocol::Message& message, Payload 
   link.send(std::move(head), payload_bytes > 0 ? std::move(payload) : nullptr);
 }
 
-// The queue's limit spares only one message, so a huge payload must travel in one piece.
+// The queue's limit spares only one message, so a huge payload must be sent in one piece.
 void Transport::Impl::send_ahead(NodeId to, const Payload& payload, std::size_t offset) {
   if (!linked(to) || size_of(payload) > options_.max_queued_bytes / 3) return;
   Connection& link = *peers_.at(to).link;

@@ -36,8 +36,8 @@ struct TransportOptions {
   // The pause between two attempts to reach a peer grows from retry_first up to retry_last.
   Duration retry_first = std::chrono::milliseconds(50);
   Duration retry_last = std::chrono::seconds(2);
-  // Most accepted connections that are not yet authenticated. A further one closes the oldest, so
-  // that a flood neither takes memory nor keeps a peer out.
+  // Maximum number of accepted connections that are not yet authenticated. A further one closes the
+  // oldest, so that a flood neither takes memory nor keeps a peer out.
   std::size_t max_unauthenticated = 256;
   // A link breaks when its queue reaches either limit, but a single message may be larger. The
   // roles repeat what was lost.

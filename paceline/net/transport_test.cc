@@ -521,7 +521,7 @@ TEST(TransportContract, SocketsStayWithTheirProcess) {
   EXPECT_GE(sockets, 3);  // one listens, two are the link's ends
 }
 
-// Every link is busy both ways and called anew while all stops: nothing hangs, nothing is touched
+// Every link is busy both ways and dialed again while all stops: nothing hangs, nothing is touched
 // afterwards (the sanitizers look).
 TEST(TransportContract, StopsInTheMiddleOfEverything) {
   for (int round = 0; round < 5; ++round) {

@@ -31,7 +31,7 @@ class Fd {
   int fd_ = -1;
 };
 
-// The copy is no standard stream, and child processes do not inherit it.
+// The copy is not a standard stream, and child processes do not inherit it.
 Fd duplicate(int fd);
 // The descriptor `stream` leads to the same file as `to` from now on.
 void redirect(int stream, int to);

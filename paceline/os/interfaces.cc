@@ -25,7 +25,7 @@ std::vector<std::string> own_hosts() {
       continue;
     const std::string host = text;
     if (host.find('%') != host.npos) continue;  // Others cannot use this host's name of a link.
-    // These belong to containers and virtual machines, or to a card that got no address.
+    // These belong to containers and virtual machines, or to an interface that got no address.
     const std::string_view card = each->ifa_name;
     const bool is_unlikely = card.starts_with("docker") || card.starts_with("br-") ||
                              card.starts_with("virbr") || card.starts_with("veth") ||

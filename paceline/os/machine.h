@@ -27,7 +27,7 @@ std::uint64_t memory_kills();
 // The result may be too small by the duration of the call.
 Duration time_slept();
 
-// Fills at most 256 bytes with numbers that are good enough for a secret.
+// Fills at most 256 bytes with random bytes that are good enough for a secret.
 Status draw_random(std::span<std::byte> bytes);
 
 // Allows this process and its children at least `wanted` open files, if it can. Returns the limit.

@@ -66,7 +66,7 @@ std::unique_ptr<SharedMemory> SharedMemory::make(std::size_t size) {
   std::unique_ptr<SharedMemory> memory(new SharedMemory(bytes, std::move(file)));
   constexpr int kSeals = F_SEAL_SHRINK | F_SEAL_GROW | kSealFutureWrite | F_SEAL_SEAL;
   if (fcntl(memory->file_.get(), F_ADD_SEALS, kSeals) != 0) return nullptr;
-  // A sandbox that imitates Linux may ignore locks. We would then overwrite what a peer reads.
+  // A sandbox that emulates Linux may ignore locks. We would then overwrite what a peer reads.
   const Result<Payload> trial = map_shared(memory->share(), size);
   return trial && memory->has_readers() ? std::move(memory) : nullptr;
 }
@@ -77,7 +77,7 @@ SharedMemory::SharedMemory(std::span<std::byte> bytes, Fd file)
 SharedMemory::~SharedMemory() { munmap(bytes().data(), bytes().size()); }
 
 Fd SharedMemory::share() const {
-  // The file is opened anew, because a duplicate would share its lock with our own descriptor.
+  // The file is opened again, because a duplicate would share its lock with our own descriptor.
   Fd handle(open(cat("/proc/self/fd/", file_.get()).c_str(), O_RDONLY | O_CLOEXEC));
   if (flock(handle.get(), LOCK_SH | LOCK_NB) != 0) handle.reset();
   return handle;

@@ -22,7 +22,7 @@ namespace {
 
 // A draft leaves twice its size free, because a checkpoint of it may follow.
 constexpr std::uint64_t kRoomOverSize = 3;
-// Most bytes of a file that one page fault maps around its address.
+// Maximum number of bytes of a file that one page fault maps around its address.
 constexpr std::size_t kFaultAround = std::size_t{2} << 20U;
 constexpr std::size_t kMeasureEvery = std::size_t{32} << 20U;  // bytes
 

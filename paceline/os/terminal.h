@@ -15,7 +15,7 @@ struct TerminalSize {
   unsigned short columns = 0;
   unsigned short rows = 0;
 };
-std::optional<TerminalSize> terminal_size(int fd);  // Null if that is no terminal.
+std::optional<TerminalSize> terminal_size(int fd);  // Null if that is not a terminal.
 bool is_terminal(int fd);
 // Returns true if standard error is the controlling terminal, and no program reads standard output.
 bool has_terminal_alone();

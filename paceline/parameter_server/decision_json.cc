@@ -46,7 +46,7 @@ void write(std::string& out, const std::string& text) {
   }
 }
 
-// A whole number that fits into T. get() would round or cut the others.
+// An integer that fits into T. get() would round or cut the others.
 template <typename T>
 T whole(const ordered_json& json) {
   if (json.is_number_unsigned()) {

@@ -15,7 +15,7 @@ namespace corpus_test {
 
 using Target = std::function<void(std::string_view)>;
 
-// A broken promise aborts: see PACELINE_CHECK in the target.
+// A broken invariant aborts: see PACELINE_CHECK in the target.
 void replay(const std::string& fuzzer, const Target& target) {
   const std::filesystem::path folder = std::filesystem::path(PACELINE_CORPUS) / fuzzer;
   int files = 0;

@@ -14,7 +14,7 @@
 // These are the messages of the lockstep engine. Every worker holds the whole model and its
 // optimizer. The replicas stay equal only if all workers apply the same mean, even when one of them
 // dies during an exchange. So a mean counts only after the coordinator has committed it. A round
-// with one exact step takes these messages:
+// with one synchronous step takes these messages:
 //
 //   Assign  coordinator -> workers   each worker's samples
 //   Bucket  workers -> aggregators   the gradient. The coordinator may be the only aggregator
@@ -76,9 +76,9 @@ struct Enroll {
   std::vector<Tensor> tensors;
   std::string untrained;  // As in Join.
   std::uint64_t units = 1;
-  std::uint64_t min_part = 1;     // Fewest positions in a part. If `grain`, no part slices a batch.
+  std::uint64_t min_part = 1;     // In positions. If `grain`, no part slices a batch.
   std::uint64_t grain = 1;        // Positions in a micro-batch. Parts are multiples if possible.
-  std::uint64_t capacity = 1;     // Most positions that the worker computes in one step.
+  std::uint64_t capacity = 1;     // Maximum positions that the worker computes in one step.
   std::uint64_t epoch_steps = 0;  // 0 if the script draws its own data.
   std::uint64_t last_step = 0;    // Step at which the script ends, or 0 if it does not say.
   std::uint64_t samples = 0;      // Samples in a window, or 0 if unknown.
@@ -104,7 +104,7 @@ struct Probe {
 
 // How the workers of a round train together.
 enum class Mode : std::uint8_t {
-  Alone,  // One worker trains whole batches, and nothing travels.
+  Alone,  // One worker trains whole batches, and nothing is sent.
   Exact,  // The workers add their gradients after each backward pass.
   Local,  // Each worker makes every step on its part. A merge follows each round.
 };
@@ -133,11 +133,11 @@ struct Costs {
 struct Slicing {
   std::vector<std::uint32_t> slices = {};  // Relative sizes of a stripe's buckets.
   std::uint32_t stripes = 1;
-  std::uint32_t window = 1;  // Most stripes whose means a worker awaits at once.
+  std::uint32_t window = 1;  // Maximum number of stripes whose means a worker awaits at once.
   bool operator==(const Slicing&) const = default;
 };
 
-// How the vectors of a round travel, in both directions.
+// How the vectors of a round are sent, in both directions.
 struct Encoding {
   Compression compression = Compression::Float32;
   double bits = 0;          // Target of Compression::Sparse, for each float.
@@ -224,7 +224,7 @@ struct PartRule {
   std::uint64_t multiple = 1;  // Each part is a multiple of this.
   AuditResult audit_result = AuditResult::None;
   bool exchanges_each_batch = false;  // Each micro-batch of a window needs its own weights.
-  std::uint64_t min_part = 1;         // Fewest positions in a part, if more than Enroll::min_part.
+  std::uint64_t min_part = 1;         // In positions. It applies if above Enroll::min_part.
   bool operator==(const PartRule&) const = default;
 };
 
@@ -549,7 +549,7 @@ struct Report {
     std::uint64_t since_last_nanoseconds = 0;
     bool operator==(const ScriptTimes&) const = default;
   } alone = {};
-  // Time in which the script has copied and encoded for the round. It is no part of a step.
+  // Time in which the script has copied and encoded for the round. It is not part of a step.
   std::uint64_t overhead_nanoseconds = 0;
   std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.
   std::uint64_t sync_step = 0;  // Next step before which the script validates or saves, or 0.
@@ -608,7 +608,8 @@ struct Decisions {
 };
 
 // The payload lets scripts share the batches of an evaluation. The coordinator passes it from the
-// main worker to the other workers of exact steps, and back. It may get lost. Only scripts read it.
+// main worker to the other workers of synchronous steps, and back. It may get lost. Only scripts
+// read it.
 struct SharedEvaluation {
   bool operator==(const SharedEvaluation&) const = default;
 };

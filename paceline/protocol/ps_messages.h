@@ -28,7 +28,7 @@ namespace paceline::protocol {
 
 // Each incarnation of a worker has its own stream of samples, which it uses in order. An index
 // counts these samples from 0, and always means the same sample. A SampleStream is a part of such a
-// stream. It names samples by their positions in the run's stream, so that no list travels.
+// stream. It names samples by their positions in the run's stream, so that no list is sent.
 struct SampleStream {
   std::uint64_t first = 0;  // Index at which the ranges begin.
   std::vector<Range> ranges = {};
@@ -159,14 +159,14 @@ struct InFlight {
 // first three fields.
 struct Join {
   std::uint64_t process_id = 0;       // Random id of the process.
-  std::uint64_t attempt = 0;          // Grows each time that the process joins anew.
+  std::uint64_t attempt = 0;          // Grows each time that the process joins again.
   std::uint64_t parameter_count = 0;  // Floats in the flat parameter vector.
   std::uint64_t dataset_size = 0;     // Positions in an epoch.
   std::vector<Tensor> tensors;        // The parts of the flat vector, in order.
   // Text on how to prepare the model's inputs. That of a wide table exceeds kMaxText.
   std::vector<std::uint8_t> inputs;
   std::uint64_t reads_ahead = 0;  // Samples that the worker loads before it computes them.
-  // A hash of the parameters that nobody trains. They do not travel, and must be the same on every
+  // A hash of the parameters that nobody trains. They are not sent, and must be the same on every
   // worker.
   std::string untrained;
   // The servers' optimizer for each group of parameters. If empty, they use the run's optimizer.
@@ -311,7 +311,7 @@ struct PushAck {
   bool operator==(const PushAck&) const = default;
 };
 // A worker asks whether a server has its push, and gets PushAck or PushMissing. A link keeps its
-// order, so a push that is still travelling arrives before the query and is never sent twice.
+// order, so a push that is still in flight arrives before the query and is never sent twice.
 struct PushQuery {
   PushId push;
   bool operator==(const PushQuery&) const = default;
@@ -358,13 +358,13 @@ struct Backdating {
 // a code, the server decodes the sum over all partitions from the pushes.
 //
 // The server multiplies each push by its weight / `largest`, so equal batches are simply added. It
-// divides the sum by `weight` / `largest`. This gives the same numbers with and without a code.
+// divides the sum by `weight` / `largest`. This gives the same values with and without a code.
 struct Update {
   std::vector<PushId> pushes;
   // The total weight. An update of weight 0 changes nothing, but counts as a version.
   std::uint64_t weight = 0;
   std::uint64_t largest = 0;             // The largest weight of one push.
-  float lr = 0;                          // The schedule's rate, times the update's share of a step.
+  float lr = 0;                          // Scheduled value, times the update's share of a step.
   float share = 0;                       // The update's share of its superstep's planned samples.
   std::optional<Backdating> backdating;  // Without it, the update is a usual step.
   std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
@@ -481,7 +481,7 @@ struct Evaluated {
 // ---- low-rank codes: when a step's ranks were not enough ----
 
 // A server asks a worker for the tensors whose sketches have failed their check. The push itself
-// may still be travelling. The server repeats the request until it can decode the sum.
+// may still be in flight. The server repeats the request until it can decode the sum.
 struct Extend {
   PushId push;
   std::vector<std::uint32_t> tensors;  // Indices in the shard.
@@ -489,7 +489,7 @@ struct Extend {
   Version version = 0;
   bool operator==(const Extend&) const = default;
 };
-// A worker answers Extend. The payload holds the requested numbers.
+// A worker answers Extend. The payload holds the requested floats.
 struct Extension {
   PushId push;
   bool operator==(const Extension&) const = default;

@@ -19,7 +19,7 @@ constexpr double kShareOfLink = 0.02;    // For the frames of all followers toge
 constexpr double kFetchesPerSecond = 8;  // For all unwatched hosts. Each costs a TLS handshake.
 constexpr double kLongestRestSeconds = 60;
 constexpr double kHandshakeBytes = 1500;
-constexpr std::uint64_t kMinSpeedForHistory = 64'000;  // bytes a second
+constexpr std::uint64_t kMinSpeedForHistory = 64'000;  // bytes per second
 
 // A host measures its link when it joins, so the first host has no speed.
 std::uint64_t speed_between(const core::agent::Offer& one, const core::agent::Offer& other) {

@@ -56,7 +56,7 @@ struct HostOptions {
   std::function<bool()> is_watched = {};
   // The first host calls it once its port is open. The leader and the first host call it again
   // after the token has changed. The most likely address comes first. If the port is open on all
-  // network cards, the last address is the loopback. An error of the first call ends the run.
+  // network interfaces, the last address is the loopback. An error of the first call ends the run.
   std::function<Status(const std::vector<net::JoinToken>&)> on_invitation = {};
 };
 

@@ -33,7 +33,7 @@ template <typename T>
 concept PlainStruct = std::is_aggregate_v<T> && !
 std::ranges::range<T>;
 
-// A struct travels as the list of its fields, a variant as its index and its value, and an optional
+// A struct is sent as the list of its fields, a variant as its index and its value, and an optional
 // as a list of at most one value. This needs no versions, because both ends come from one build.
 template <typename T>
 json packed(const T& value) {

@@ -14,7 +14,7 @@
 #include "paceline/store/run_folder.h"
 
 // A host and its children exchange lines of JSON over each child's standard input and output. The
-// job's secret travels only this way, never in a command line, environment or file.
+// job's secret is sent only this way, never in a command line, environment or file.
 namespace paceline::runtime {
 
 // The coordinator shows these names in the run's status.

@@ -15,7 +15,7 @@ namespace {
 // The host has two pipes to each process, and its gateway has two sockets for each link that it
 // relays. How many hosts will join is unknown, so it takes what it can get.
 Status allow_open_files(const store::RunSpec::Cluster& cluster) {
-  constexpr std::uint64_t kOthers = 64;  // For libraries, data, logs and the page's clients.
+  constexpr std::uint64_t kOthers = 64;  // For libraries, data, logs and the dashboard's clients.
   constexpr std::uint64_t kPlenty = 1U << 16U;
   const std::uint64_t servers = std::max(cluster.servers, cluster.server_hosts);
   const std::uint64_t needed = kOthers + 2 * (2 + servers + cluster.workers);

@@ -50,7 +50,7 @@ class Port {
   const net::Identity& identity() const { return identity_; }
   const std::string& sockets() const { return sockets_->path(); }
   const std::string& address() const { return address_; }  // Empty if nobody can dial in.
-  // Returns the address on each network card, the most likely one first and the loopback last.
+  // Returns the address on each network interface, the most likely one first and the loopback last.
   std::vector<std::string> addresses() const;
   net::Gateway& gateway() { return *gateway_; }
   Inbox& inbox() { return inbox_; }

@@ -49,7 +49,7 @@ int as_process(RunProcess&& process, const std::function<Result<int>(RunProcess&
   return to_int(exit_code_of(code.error()));
 }
 
-// Returns the checkpoint that the run goes on from, or null if the run begins anew.
+// Returns the checkpoint that the run goes on from, or null if the run starts from scratch.
 Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& process) {
   const store::RunSpec& config = process.config();
   const core::agent::CoordinatorStart& start = process.job().start;
@@ -72,7 +72,8 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
     process.log(core::Level::Warning, to_string(found.error()));
     found = store::read_newest_checkpoint(std::filesystem::path(process.job().sockets), on_damage);
   }
-  if (!found && rolls_back) return nullptr;  // The run has no checkpoint yet, and begins anew.
+  if (!found && rolls_back)
+    return nullptr;  // The run has no checkpoint yet, and starts from scratch.
   if (!found || rolls_back) return found;
   const core::Checkpoint& checkpoint = **found;
   const std::uint64_t budget = *config.train.samples;
@@ -104,7 +105,7 @@ auto milestones(const core::RunStats& stats) {
 // The coordinator sends a frame as soon as one of these facts changes:
 //   - the first script has enrolled, because the scripts of other hosts wait for its batching;
 //   - the training has begun, because a script may ask for the status in its first step;
-//   - the training has ended, because the page's lanes end there.
+//   - the training has ended, because the dashboard's timeline ends there.
 auto urgent_facts(const core::RunStats& stats) {
   return std::tuple(stats.start.empty(), stats.training, stats.phase >= core::Phase::Finishing);
 }
@@ -146,7 +147,7 @@ struct Reporting {
   }
 
   // On a busy machine the choice may change often. That must not hide the script's own output.
-  // New shares alone are no news.
+  // New shares alone are not news.
   void show(Time now, const core::RunStats& stats) {
     const std::string& chosen = stats.lockstep->reason;
     if (chosen.empty() || chosen == reason || now < quiet_until - kChoicesAtOnce * kChoiceEvery)

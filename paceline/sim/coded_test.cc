@@ -2,7 +2,7 @@
 #include "tests/sim/testing.h"
 
 // Policies and codes that do not wait for everybody, in simulated runs in which the checkers hold
-// all promises.
+// all invariants.
 namespace paceline::sim {
 namespace coded_test {
 

@@ -13,7 +13,7 @@
 #include "paceline/sim/world.h"
 #include "tests/sim/testing.h"
 
-// The simulator as the laboratory's engine: without checkers, with what clusters are made of.
+// The engine as `paceline sim` uses it: without checkers, with what clusters are made of.
 namespace paceline::sim {
 namespace engine_test {
 
@@ -115,7 +115,7 @@ TEST(Engine, TheObserverSeesEachStep) {
                                           "pushed 1 at 2", "updated 2 at 2"));
 }
 
-// Repetitions of a lost message are no second release, push or update.
+// Repetitions of a lost message are not a second release, push or update.
 TEST(Engine, TheObserverSeesEachStepOnceWhateverIsLost) {
   for (const char* policy : kPolicies) {
     TestScenario scenario = plain(policy);

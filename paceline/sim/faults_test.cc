@@ -1,7 +1,7 @@
 #include "paceline/protocol/codec.h"
 #include "tests/sim/testing.h"
 
-// One fault each, by name. The checkers hold all promises in every one of these runs.
+// One fault each, by name. The checkers verify all invariants in every one of these runs.
 namespace paceline::sim {
 namespace faults_test {
 
@@ -14,7 +14,7 @@ INSTANTIATE_TEST_SUITE_P(Sim, Faults, ::testing::ValuesIn(kPolicies));
 INSTANTIATE_TEST_SUITE_P(Backup, Faults, ::testing::Values("backup:1"));
 INSTANTIATE_TEST_SUITE_P(Ringmaster, Faults, ::testing::Values("ringmaster:4"));
 
-// Design 2 and promise 6: the others go on, and somebody else computes the lost batch.
+// Design 2 and invariant 6: the others go on, and somebody else computes the lost batch.
 TEST_P(Faults, AnyWorkerKilledInMidStepIsLeftBehind) {
   for (std::uint32_t worker = 0; worker < 4; ++worker) {
     TestScenario scenario = plain(GetParam());

@@ -357,7 +357,7 @@ void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
 
 void Hosts::carry_out(Site site, const agent::Exit& exit) {
   std::string why = exit.error ? exit.error->what : "";
-  // A signal is no error. A host that stops without a leader only says why it has no model.
+  // A signal is not an error. A host that stops without a leader only says why it has no model.
   if (!exit.error && !end_ && is_stop_request(exit.exit_code)) why = exit.why_no_model;
   children_.note(site, cat("exits with ", to_int(exit.exit_code), " ", why));
   children_.on_agent_exit(site);

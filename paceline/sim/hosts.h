@@ -39,7 +39,7 @@ class Children : public Endpoints {
   virtual void fail(const std::string& what) = 0;
   virtual void note(Site site, const std::string& text) = 0;
   // Workers come and go as Scenario::start_at and `departures` say, as if a job scheduler ran them.
-  // The laboratory and many tests need such exact times, which no agent keeps.
+  // `paceline sim` and many tests need such exact times, which no agent keeps.
   virtual bool has_timetable() const { return true; }
   virtual void on_agent_step(Site) {}  // Its outputs follow.
   virtual void on_agent_kill(Pid) {}   // kill() follows.

@@ -5,7 +5,8 @@
 #include "tests/sim/ps/script.h"
 #include "tests/sim/testing.h"
 
-// The checkers hold all promises in each of these runs, so a test says only what else must happen.
+// The checkers verify all invariants in each of these runs, so a test says only what else must
+// happen.
 namespace paceline::sim {
 namespace hosts_test {
 
@@ -77,7 +78,7 @@ TEST(Hosts, ALeaderWithoutWorkersKeepsTheModelOfAMasterThatLeaves) {
 }
 
 // The first seeds of `paceline-swarm --hosts`.
-TEST(Hosts, KeepEveryPromiseUnderFaults) {
+TEST(Hosts, KeepEveryInvariantUnderFaults) {
   std::uint64_t complete = 0;
   for (std::uint64_t seed = 1; seed <= 100; ++seed) {
     SCOPED_TRACE(::testing::Message() << "paceline-swarm --hosts --seed " << seed << " --verbose");

@@ -12,7 +12,7 @@ namespace saved_test {
 
 using ::testing::HasSubstr;
 
-TEST(SavedRuns, KeepEveryPromise) {
+TEST(SavedRuns, KeepEveryInvariant) {
   for (const auto& entry : std::filesystem::directory_iterator(PACELINE_SCENARIOS "/saved")) {
     SCOPED_TRACE("paceline-swarm --saved " + entry.path().string() + " --verbose");
     std::ifstream file(entry.path());

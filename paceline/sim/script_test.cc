@@ -86,7 +86,7 @@ TEST(Script, AStragglerGetsNoPartForWhichTheOthersWouldWaitAtTheEnd) {
 }
 
 // The first seeds of the scenario file. CI runs more of them.
-TEST(Script, KeepsEveryPromiseUnderFaults) {
+TEST(Script, KeepsEveryInvariantUnderFaults) {
   std::ifstream file(std::filesystem::path(PACELINE_SCENARIOS) / "fast" / "script_gradients.json");
   const std::string text{std::istreambuf_iterator<char>(file), {}};
   for (std::uint64_t seed = 1; seed <= 20; ++seed) {

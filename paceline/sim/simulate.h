@@ -26,7 +26,7 @@ struct ProcessEnd {
 };
 
 struct SimResult {
-  std::string failure;  // The first broken promise, if there is one.
+  std::string failure;  // The first broken invariant, if there is one.
   // The first error of the gradient source or the evaluation. An unchecked run stops there. A
   // checked run continues, as a live one does.
   std::string error;

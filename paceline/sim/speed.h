@@ -13,7 +13,7 @@
 #include "paceline/base/random.h"
 #include "paceline/base/time.h"
 
-// This file draws how long a worker's steps take, for the swarm and for the laboratory.
+// This file draws how long a worker's steps take, for randomized simulation and the simulator.
 namespace paceline::sim {
 
 struct Constant {

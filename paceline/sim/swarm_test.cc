@@ -5,7 +5,7 @@ namespace paceline::sim {
 namespace swarm_test {
 
 // The first seeds of paceline-swarm; CI runs a thousand.
-TEST(Swarm, KeepsEveryPromise) {
+TEST(Swarm, KeepsEveryInvariant) {
   std::uint64_t good = 0;
   for (std::uint64_t seed = 1; seed <= 150; ++seed) {
     const SimResult result = run(draw_scenario(seed));

@@ -7,7 +7,7 @@
 namespace paceline::sim {
 namespace transfers_test {
 
-// Ends are numbered by hand here; the rates are in bytes a second.
+// Ends are numbered by hand here; the rates are in bytes per second.
 class TransfersTest : public ::testing::Test {
  protected:
   void begin(Transfers::End from, Transfers::End to, double bytes, double weight = 1) {

@@ -58,10 +58,10 @@ constexpr std::string_view kRun = kCheckpointParts[2];
 constexpr std::string_view kNew = ".new";  // Suffix of a file while it is being written.
 constexpr std::string_view kHalf = ".safetensors.new";
 constexpr std::string_view kUpdate = "update-";
-constexpr std::size_t kDigits = 9;  // Least length of the version after kUpdate.
+constexpr std::size_t kDigits = 9;  // Minimum length of the version after kUpdate.
 constexpr std::string_view kAdopted = "from-";
 
-// ---- the types of saved numbers ----
+// ---- the types of saved values ----
 
 template <typename T>
 void put(float value, char* to) {

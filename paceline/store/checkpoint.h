@@ -24,7 +24,7 @@
 //
 //   NAME.safetensors         the model, with its own names, shapes and types. PyTorch reads it:
 //                            module.load_state_dict(safetensors.torch.load_file(path))
-//   NAME.state.safetensors   what else training needs: the optimizer's numbers
+//   NAME.state.safetensors   what else training needs: the optimizer's values
 //   NAME.json                where the run stands, and the sizes and checksums of the other two
 //
 // The last one is written last, and each is written under another name first. So a checkpoint is

@@ -55,7 +55,7 @@ Status make_parent(const fs::path& dir) {
   return error ? no_folder(dir, error) : Status{};
 }
 
-// Points `latest` at the run. A failure is no error, because some file systems have no links.
+// Points `latest` at the run. A failure is not an error, because some file systems have no links.
 void point_latest(const fs::path& dir, const fs::path& run) {
   std::error_code error;
   const fs::path link = dir / "latest";

@@ -201,7 +201,7 @@ std::string to_toml(const RunSpec& config);
 core::ps::CoordinatorOptions coordinator_options(const RunSpec& config);
 // Derives the agents' options. The caller gives each host its own seed.
 core::agent::Options agent_options(const RunSpec& config);
-// Returns the least time of that worker's steps, or zero.
+// Returns the minimum time of that worker's steps, or zero.
 Duration step_floor(const RunSpec& config, WorkerId worker);
 
 // A KeyDoc describes one key, and its value in a spec.

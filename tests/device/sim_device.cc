@@ -25,7 +25,7 @@ struct OpenCopy {
 
 using Listener = void (*)(const char* kind, std::size_t bytes, bool blocks, OpenCopy* copy);
 Listener listener = nullptr;
-thread_local int open_kernels = 0;  // The copies inside a kernel are no transfers.
+thread_local int open_kernels = 0;  // The copies inside a kernel are not transfers.
 
 struct InKernel {
   InKernel() { ++open_kernels; }

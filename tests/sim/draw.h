@@ -15,7 +15,7 @@ namespace paceline::sim {
 // Draws the sizes, policy, speeds, network, faults and timeouts from a seed. It also draws which
 // kinds of faults are on (swarm testing).
 TestScenario draw_scenario(std::uint64_t seed);
-TestScenario draw_sound_workers(std::uint64_t seed);  // The same, but no worker sends garbage.
+TestScenario draw_sound_workers(std::uint64_t seed);  // The same, without corrupt gradients.
 // Draws all that a scenario file (tests/scenarios) leaves open. `file` is the file's content.
 Result<TestScenario> draw_scenario(std::uint64_t seed, std::string_view file);
 
@@ -40,8 +40,8 @@ namespace lockstep {
 Setup draw_setup(std::uint64_t seed);
 Setup draw_hosts(std::uint64_t seed);  // The run is small, and the faults hit whole hosts.
 Setup draw_reboots(std::uint64_t seed);
-// One of the two above, with merges or with exact steps that can be repeated, and with stalls on
-// all workers.
+// One of the two above, with merges or with synchronous steps that can be repeated, and with stalls
+// on all workers.
 Setup draw_rough(std::uint64_t seed);
 std::string describe(const Setup& setup);
 

@@ -13,13 +13,13 @@
 
 namespace paceline::sim {
 
-// This checks promise 11, with no code of the agent:
+// This checks invariant 11, with no code of the agent:
 //   (1) all hosts that commit a version of the map commit the same one, and none goes back;
 //   (2) once a coordinator has committed training, no earlier one does;
 //   (3) a script starts again only after a fault has killed it or the last replica, and keeps its
 //   rank.
 // Under the rule for two hosts a run may fork. It then has two histories, and nothing is checked.
-// A method that returns text returns the broken promise, or nothing.
+// A method that returns text returns the broken invariant, or nothing.
 class HostChecker {
  public:
   // All arguments outlive the checker.
@@ -37,7 +37,7 @@ class HostChecker {
   std::function<void(const core::agent::ClusterMap&, Site leader)> on_generation;
 
   bool is_forked() const { return is_forked_; }  // Each of two hosts has gone on alone.
-  // A fault has taken more hosts than the run promises to survive.
+  // A fault has taken more hosts than the run must survive.
   bool has_lost_majority() const { return has_lost_majority_; }
   // Returns true if the run need not train to its end. Half of a fork may lack machines. A host
   // that is told to leave stops the run if no other host that answers could lead.

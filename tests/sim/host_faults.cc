@@ -18,7 +18,7 @@ void HostFaults::plan() {
   }
 }
 
-// Returns true if the run promises to survive the loss of that host, whichever map prevails. It
+// Returns true if the run must survive the loss of that host, whichever map prevails. It
 // needs a majority, and a host in it that can lead and compute.
 bool HostFaults::can_lose(Site site) const {
   const auto stays = [&](Site each) {

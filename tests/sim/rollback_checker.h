@@ -9,12 +9,12 @@
 
 namespace paceline::sim {
 
-// This checks promise 16, in runs whose hosts reboot:
+// This checks invariant 16, in runs whose hosts reboot:
 //   (1) a run that goes back by more than a step warns, and counts all the steps that it drops;
 //   (2) it never goes back behind a checkpoint on a disk. The exception is a machine that stays
 //       away for longer than the run waits.
 // The other hosts learn of a step or a checkpoint a little later. So if the leader's host goes off,
-// those of its last moments do not count. A method that returns text returns the broken promise.
+// those of its last moments do not count. A method that returns text returns the broken invariant.
 class RollbackChecker {
  public:
   // All arguments outlive the checker.

@@ -84,9 +84,9 @@ struct TestScenario : Scenario {
   std::optional<BadWorker> bad_worker;
   float max_norm = 0;  // Limit to which the workers want each mean clipped, unless it is 0.
   // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
-  // code other than 0 breaks promise 5.
+  // code other than 0 breaks invariant 5.
   bool may_fail = false;
-  // Set if the code covers all faults. A longer time between two updates then breaks promise 17.
+  // Set if the code covers all faults. A longer time between two updates then breaks invariant 17.
   std::optional<Duration> longest_step;
 
   // After this time no new fault hits a host, and none joins.
@@ -99,7 +99,7 @@ struct TestScenario : Scenario {
   }
 
   // A calm run has the same workers from beginning to end. Under bsp its result depends on the seed
-  // alone (promise 4).
+  // alone (invariant 4).
   bool is_calm() const {
     const auto matters = [](const Cut& cut) { return cut.from != kEvaluator; };
     return !script && !bad_worker && faults.empty() && departures.empty() && start_at.empty() &&

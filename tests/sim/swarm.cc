@@ -1,14 +1,14 @@
 // paceline-swarm runs many simulations, and draws each from its seed.
 //
-//   paceline-swarm --seeds 1-1000         runs all seeds, and prints each first broken promise
+//   paceline-swarm --seeds 1-1000         runs all seeds, and prints each first broken invariant
 //   paceline-swarm --seed 17 --verbose    runs one seed, and prints every message
 //   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
 //   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep/run.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
 //   paceline-swarm --reboots --seeds 1-2000     reboots hosts whose scripts start slowly
 //   paceline-swarm --freezes --seeds 1-2000     freezes as many hosts as a gradient code tolerates
-//   paceline-swarm --rough --seeds 1-20000      runs exact steps with stalls, deaths and joins
-//   paceline-swarm --fleets --seeds 1-1000      times unequal hosts (lockstep/fleet.h)
+//   paceline-swarm --rough --seeds 1-20000      runs lockstep with stalls, deaths and joins
+//   paceline-swarm --fleets --seeds 1-1000      times heterogeneous hosts (lockstep/fleet.h)
 //   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
 //   paceline-swarm --seed 17 --save       prints the seed's run as a file (saved.h)
 //   paceline-swarm --hashes               prints the hash of each run's log, for refactorings

@@ -34,7 +34,7 @@ inline TestScenario plain(const std::string& policy) {
   return scenario;
 }
 
-// Expects that the run keeps every promise and exits with 0.
+// Expects that the run keeps every invariant and exits with 0.
 inline SimResult run_well(const TestScenario& scenario) {
   SimResult result = run(scenario);
   EXPECT_EQ(result.failure, "");

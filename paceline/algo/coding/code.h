@@ -23,7 +23,7 @@ struct CodeShape {
   std::uint32_t partitions = 1;  // k
   std::uint32_t stragglers = 0;  // s: the most workers that may be missing
   std::uint32_t load = 1;        // d: the most partitions that one worker has
-  std::uint32_t components = 1;  // m: a payload has 1/m of a gradient's numbers
+  std::uint32_t components = 1;  // m: a payload has 1/m of a gradient's values
   bool operator==(const CodeShape&) const = default;
 };
 
@@ -44,7 +44,7 @@ using Survivors = std::span<const std::uint32_t>;
 // partitions. A component of the sum over all partitions is a weighted sum of the survivors'
 // payloads (algorithms: Tandon et al. 2017, Ye and Abbe 2018).
 //
-// Every code keeps these promises:
+// Every code gives these guarantees:
 //   (1) Every set of at least n - s survivors is decodable. An approximate code gives an estimate.
 //   (2) For any other set, can_decode() is true exactly if the sum is in the span of its payloads.
 //   (3) The same (spec, workers, seed) gives the same coefficients on every machine of a run, so

@@ -120,7 +120,7 @@ bool gives_back(std::span<const float> written, std::span<const float> matrix,
   return norm_in_double(error) <= kTolerance * norm_in_double(matrix);
 }
 
-// Returns null if the matrix must travel plainly.
+// Returns null if the matrix must be sent uncompressed.
 std::optional<std::vector<float>> decomposed_part(std::span<const float> matrix,
                                                   const TensorShape& shape, std::uint32_t rank) {
   if (!low_rank_size(LowRankForm::Decomposition, shape, rank)) return std::nullopt;

@@ -12,7 +12,7 @@
 // payload need not be linear in the gradient, and needs no margin as a sketch does. A decomposed
 // word holds one of these for each tensor [p, q], all in float32:
 //
-//   -1, the p q numbers                                      a tensor that travels plainly
+//   -1, the p q floats                                       a tensor that is sent uncompressed
 //   R, R row indices, the rows [R, q], weights [p - R, R]    a decomposition (interpolative.h)
 namespace paceline::coding {
 
@@ -20,16 +20,17 @@ namespace paceline::coding {
 LowRankForm form_under(const GradientCode& code);
 
 // Returns the word of `gradient`, which holds the tensors one after the other. `ranks` has the
-// highest rank of each. The function rebuilds each matrix as the decoder will. A tensor travels
-// plainly if its relative error exceeds kTolerance, or if low_rank_size() refuses its rank.
+// highest rank of each. The function rebuilds each matrix as the decoder will. A tensor is
+// sent uncompressed if its relative error exceeds kTolerance, or if low_rank_size() refuses its
+// rank.
 std::vector<float> decompose(std::span<const float> gradient, std::span<const TensorShape> tensors,
                              std::span<const std::uint32_t> ranks);
 
-// Fails unless `word` fits the tensors and gives finite numbers. Anybody may have written it.
+// Fails unless `word` fits the tensors and gives finite values. Anybody may have written it.
 Status check_decomposed(std::span<const float> word, std::span<const TensorShape> tensors);
 
 // Writes the sum over all partitions into `sum`, which has the size of all tensors. `words` follow
-// the order of the survivors. Returns the tensors that have travelled plainly in a word of the sum.
+// the order of the survivors. Returns the tensors that were sent uncompressed in a word of the sum.
 // Fails if the survivors are too few, a word is invalid, or the code has another form.
 Result<std::vector<std::uint32_t>> decode_decomposed(GradientCode& code, Survivors survivors,
                                                      std::span<const std::span<const float>> words,

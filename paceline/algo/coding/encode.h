@@ -10,13 +10,13 @@
 
 namespace paceline::coding {
 
-// Returns the length of one component, and so of one payload, of a vector of `size` numbers:
+// Returns the length of one component, and so of one payload, of a vector of `size` floats:
 // size / m, rounded up. The last component is padded with zeros.
 constexpr std::size_t component_length(std::size_t size, std::uint32_t components) {
   return (size + components - 1) / components;
 }
 
-// Writes what a worker sends into `payload`, which has component_length(size, m) numbers. `weights`
+// Writes what a worker sends into `payload`, which has component_length(size, m) floats. `weights`
 // is encoding_of(worker). `gradients` follow the order of partitions_of(worker) and have equal
 // sizes, but an empty one counts as zeros. T is float or double.
 template <typename T>
@@ -37,8 +37,8 @@ void decode(const Coefficients& decoding, std::span<const std::span<const T>> pa
 
 inline constexpr std::size_t kDecodeBlock = 4096;  // floats
 
-// Decodes a sum of `size` numbers block by block. Calls take(index of the first number, numbers)
-// for each block. `take` may change the numbers.
+// Decodes a sum of `size` floats block by block. Calls take(index of the first value, values)
+// for each block. `take` may change the values.
 template <typename Take>
 void decode_in_blocks(const Coefficients& decoding,
                       std::span<const std::span<const float>> payloads, std::size_t size,

@@ -14,7 +14,7 @@ namespace {
 // Relative size of what float32 rounding adds to a gradient and its projection.
 constexpr double kRoundingNoise = 2e-7;
 
-// Returns [count, p], with `count` random mixtures of each row's numbers. The rows of the matrix
+// Returns [count, p], with `count` random mixtures of each row's values. The rows of the matrix
 // depend on each other as these short columns do.
 //
 // Long sums in float32 would cause most of the weights' error. So float32 adds up only a few
@@ -58,7 +58,7 @@ Eigen::Index numerical_rank(const Eigen::MatrixXd& triangle, double norm) {
 
 std::optional<Interpolation> interpolate(std::span<const float> matrix, const TensorShape& shape,
                                          std::uint32_t max_rank) {
-  // Spare mixtures damp the rounding errors of the weights. They cost time, but do not travel.
+  // Spare mixtures damp the rounding errors of the weights. They cost time, but are not sent.
   const std::size_t spare = std::max(32U, max_rank / 2);
   const Eigen::MatrixXd projection = project_rows(matrix, shape, max_rank + spare);
   if (!projection.allFinite()) return std::nullopt;

@@ -10,7 +10,7 @@
 namespace paceline::coding {
 
 // An interpolative decomposition of a matrix [p, q] of rank R has R of its rows, and the weights
-// that make the other rows from them. These are R (p + q - R) numbers, and no code can send fewer
+// that make the other rows from them. These are R (p + q - R) floats, and no code can send fewer
 // (docs/explanation/low-rank.md).
 struct Interpolation {
   std::vector<std::uint32_t> rows;  // [R] Indices of the chosen rows, in ascending order.

@@ -49,8 +49,8 @@ std::vector<std::vector<float>> draw(std::uint32_t partitions, std::uint32_t ran
   return out;
 }
 
-// Six workers send sketches of rank 3, and worker 1 is late. Returns the tensors that had to travel
-// plainly afterwards.
+// Six workers send sketches of rank 3, and worker 1 is late. Returns the tensors that had to be
+// sent uncompressed afterwards.
 std::vector<std::uint32_t> plain_ones(const char* spec,
                                       const std::vector<std::vector<float>>& partitions) {
   const auto code = *make_code(spec, 6, kSeed);

@@ -58,7 +58,7 @@ std::optional<Eigen::MatrixXd> LinearCode::mix_without(const Missing& missing) c
 
 bool LinearCode::can_decode(Survivors survivors) const {
   const std::uint32_t workers = shape().workers;
-  if (survivors.size() + shape().stragglers >= workers) return true;  // promise (1)
+  if (survivors.size() + shape().stragglers >= workers) return true;  // guarantee (1)
   return mix_without(without(workers, survivors)).has_value();
 }
 

@@ -66,7 +66,7 @@ Dual dual_of(const Eigen::MatrixXd& encode, std::uint32_t components);
 // Returns all sets of s missing workers, or a sample of up to `max_sets` sets. The sample is
 // smaller if each set is expensive. It always includes the runs of neighbours.
 std::vector<Missing> sets_to_try(const CodeShape& shape, std::uint32_t max_sets, const Rng& rng);
-// Most survivor sets on which we check a code before we use it.
+// Maximum number of survivor sets on which we check a code before we use it.
 inline constexpr std::uint32_t kThorough = 10000;
 
 // Returns the draw with the lowest worst amplification over a sample of survivor sets, or the first
@@ -86,7 +86,7 @@ std::string times(double amplification);
 // Suggests a grouped code to replace a code of this shape, with the same n: "'grouped:s=1,d=3'".
 std::string grouped_instead(const CodeShape& shape);
 
-// Most multiplications for making a code: a second or two.
+// Maximum number of multiplications for making a code: a second or two.
 inline constexpr double kMaxWork = 1e9;
 // Returns how many draws to make: `max_draws`, or fewer if each draw is expensive.
 std::uint32_t draws_of(double work, std::uint32_t max_draws);

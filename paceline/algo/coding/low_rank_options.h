@@ -25,7 +25,7 @@ bool is_low_rank(std::string_view spec);
 Result<LowRankOptions> parse_low_rank(std::string_view spec);
 // Fails if the rank is too high for every matrix among the tensors. rank=auto always passes.
 Status check_rank(const LowRankOptions& options, std::span<const TensorShape> tensors);
-// Returns a warning with the reason if almost all weights travel plainly. `ranks` are the
+// Returns a warning with the reason if almost all weights are sent uncompressed. `ranks` are the
 // present ranks of a RankTracker that began with `first_rank`.
 std::optional<std::string> no_saving_warning(std::span<const Tensor> tensors,
                                              std::uint64_t first_rank,

@@ -23,7 +23,7 @@ struct SketchShape {
   std::uint64_t columns = 0;
   std::uint64_t rows = 0;
 
-  // A square sketch leaves out the first numbers of each row, which follow from the others.
+  // A square sketch leaves out the first values of each row, which follow from the others.
   std::uint64_t omitted() const { return rows == columns ? columns : 0; }
   std::uint64_t size() const { return columns * p + rows * (q - omitted()); }
 };
@@ -33,7 +33,8 @@ inline bool saves_enough(std::uint64_t floats, const TensorShape& tensor) {
   return 4 * floats <= 3 * tensor.size();
 }
 
-// Returns null if the tensor travels plainly: its rank is 0, or a sketch would save too little.
+// Returns null if the tensor is sent uncompressed: its rank is 0, or a sketch would save too
+// little.
 inline std::optional<SketchShape> sketch_shape(const TensorShape& tensor, std::uint64_t rank,
                                                SketchKind kind = SketchKind::Oversampled) {
   const auto [q, p] = std::minmax(tensor.rows, tensor.columns);
@@ -47,7 +48,7 @@ inline std::optional<SketchShape> sketch_shape(const TensorShape& tensor, std::u
   return saves_enough(shape.size(), tensor) ? std::optional(shape) : std::nullopt;
 }
 
-// How a matrix of low rank travels.
+// How a matrix of low rank is sent.
 enum class LowRankForm : std::uint8_t {
   Sketch,         // It is linear, so any code can carry it (sketch.h).
   Decomposition,  // It is shorter, but needs fractional repetition (decomposed_word.h).
@@ -56,7 +57,7 @@ enum class LowRankForm : std::uint8_t {
 // Counts the floats of a decomposition that hold its rank and its row indices.
 inline std::uint64_t index_count(std::uint64_t rank) { return 1 + rank; }
 
-// Returns the floats that travel for a matrix of this rank, or null if it travels plainly.
+// Returns the floats that are sent for a matrix of this rank, or null if it is sent uncompressed.
 inline std::optional<std::uint64_t> low_rank_size(LowRankForm form, const TensorShape& tensor,
                                                   std::uint64_t rank) {
   if (form == LowRankForm::Sketch) {
@@ -70,8 +71,8 @@ inline std::optional<std::uint64_t> low_rank_size(LowRankForm form, const Tensor
   return saves_enough(floats, tensor) ? std::optional(floats) : std::nullopt;
 }
 
-// Keeps the rank of each tensor. A tensor that fails its check travels plainly. After a pause it
-// gets twice the rank, for as long as that saves enough.
+// Keeps the rank of each tensor. A tensor that fails its check is sent uncompressed. After a pause
+// it gets twice the rank, for as long as that saves enough.
 class RankTracker {
  public:
   static constexpr std::uint64_t kPause = 100;  // steps
@@ -82,7 +83,7 @@ class RankTracker {
     for (const TensorShape& tensor : tensors) layers_.push_back({tensor, first_rank});
   }
 
-  // Returns 0 for a tensor that travels plainly.
+  // Returns 0 for a tensor that is sent uncompressed.
   std::vector<std::uint32_t> at(std::uint64_t step) const {
     std::vector<std::uint32_t> ranks;
     for (const Layer& layer : layers_)

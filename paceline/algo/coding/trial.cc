@@ -99,7 +99,7 @@ double worst_sketch_error(GradientCode& code, LayeredWord word, Trial& trial) {
   return worst;
 }
 
-// A layer that has travelled plainly counts as a failure.
+// A layer that was sent uncompressed counts as a failure.
 double worst_decomposition_error(GradientCode& code, const TensorShape& layer, std::uint32_t rank,
                                  Trial& trial) {
   const std::vector<std::vector<float>> gradients = as<float>(trial.gradients);

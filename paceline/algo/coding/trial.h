@@ -24,7 +24,7 @@ struct Trial {
   std::vector<std::vector<double>> payloads;   // [workers] what each sent
 };
 
-// Tries the code on gradients of `size` numbers in [-1, 1). `limit` bounds the number of sets.
+// Tries the code on gradients of `size` floats in [-1, 1). `limit` bounds the number of sets.
 Trial try_code(GradientCode& code, std::size_t size, std::size_t limit, std::uint64_t seed);
 
 // Returns the form in which try_low_rank() sends a layer. Unless the options ask for a square

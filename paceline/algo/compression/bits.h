@@ -12,7 +12,7 @@ namespace paceline::compression {
 inline std::uint32_t bits_of(float value) { return std::bit_cast<std::uint32_t>(value); }
 inline float float_of(std::uint32_t bits) { return std::bit_cast<float>(bits); }
 
-// A mask may be infinite, so equal numbers always give 0.
+// A mask may be infinite, so equal values always give 0.
 inline float minus(float value, float base) {
   const std::uint32_t kept = bits_of(value) == bits_of(base) ? 0 : ~0U;
   return float_of(bits_of(value - base) & kept);

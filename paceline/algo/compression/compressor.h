@@ -36,7 +36,7 @@ std::span<const std::byte> add_decompressed(Compression compression,
                                             std::span<const std::byte> bytes, float factor,
                                             std::span<float> sums);
 
-// Subtracts `base` from the values. A mask may be infinite, so equal numbers always give 0.
+// Subtracts `base` from the values. A mask may be infinite, so equal values always give 0.
 void subtract(std::span<const float> base, std::span<float> values);
 float max_norm(std::span<const float> values);  // A NaN counts as infinite.
 void round_to(Precision type, std::span<float> values);

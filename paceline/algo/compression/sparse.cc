@@ -53,7 +53,7 @@ inline float only_if(bool condition, float value) {
   return float_of(bits_of(value) & (condition ? ~0U : 0));
 }
 
-// A mask may be infinite, so equal numbers always give 0.
+// A mask may be infinite, so equal values always give 0.
 inline float difference(float a, float b) { return only_if(bits_of(a) != bits_of(b), a - b); }
 
 // Ties go to even.

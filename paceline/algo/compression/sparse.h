@@ -9,7 +9,7 @@
 //
 // A segment of weights is a matrix of `depth` layers, filled up with zeros. A tile is 64 lanes
 // (columns) of it. Layer i is row i / groups of group i % groups. In each lane, only the largest
-// value of each group travels, as one signed byte: its magnitude is row * levels + level, and its
+// value of each group is sent, as one signed byte: its magnitude is row * levels + level, and its
 // value is level * scale. With 127 / rows levels, the byte is full at any rate.
 //
 // A block has the 64 bytes of one tile and group, and then their scale as bfloat16. A message is
@@ -60,7 +60,7 @@ struct Merge {
   void run(std::size_t part = 0, std::size_t parts = 1) const;  // Parts may run at the same time.
 };
 
-// These three need no segment: the values are [tiles, depth, 64]. None travels larger than `limit`.
+// These three need no segment: the values are [tiles, depth, 64]. None is sent larger than `limit`.
 void compress(Shape shape, std::span<const float> values, float limit, std::byte* blocks);
 void add_decompressed(Shape shape, const std::byte* blocks, float factor, std::span<float> sums);
 struct Magnitude {

@@ -23,11 +23,11 @@
 //     larger (Malladi et al., "On the SDEs and Scaling Rules for Adaptive Gradient Algorithms",
 //     2022). The weight decay falls with s.
 //
-// Deviation: a rate of 1e-5 and a decay of 0.01 shrink a weight by 1e-7 of itself per step. Floats
-// are too coarse for that. So adamw accumulates the decay of several steps and applies it when it
-// reaches kMinDecay. A weight with a gradient of 0 then shrinks by the right amount within 0.4 %,
-// however small the steps are. adam does not need this, because its decay is part of the gradient,
-// which is scaled up.
+// Deviation: a learning rate of 1e-5 and a decay of 0.01 shrink a weight by 1e-7 of itself per
+// step. Floats are too coarse for that. So adamw accumulates the decay of several steps and applies
+// it when it reaches kMinDecay. A weight with a gradient of 0 then shrinks by the right amount
+// within 0.4%, however small the steps are. adam does not need this, because its decay is part of
+// the gradient, which is scaled up.
 namespace paceline::optim {
 
 class Adam final : public Optimizer {

@@ -57,7 +57,7 @@ TEST(Adam, LatePartsAgreeWithTheSumOverAllGradients) {
   }
 }
 
-// Asynchronous training of four workers with a small rate: 1 - lr * decay is 1 in float.
+// Asynchronous training of four workers with a small learning rate: 1 - lr * decay is 1 in float.
 TEST(AdamW, DecayDoesNotVanishHoweverSmallTheSteps) {
   for (const double lr : {1e-5 / 4, 1e-4, 1e-3}) {
     std::vector<float> w = testing::some_floats(Rng(1), 1000);

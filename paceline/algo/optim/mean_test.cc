@@ -37,7 +37,7 @@ TEST(Mean, AddsInTheOrderGiven) {
   EXPECT_THAT(mean_of({{1e8F}, {-1e8F}, {1}}), ElementsAre(1.0F / 3));
 }
 
-// Whatever clone the processor takes, and wherever the numbers lie.
+// Whatever clone the processor takes, and wherever the values lie.
 TEST(Mean, IsTheDumbMeanBitForBitAndWritesNoFurther) {
   for (const std::size_t size : {0U, 1U, 7U, 255U, 256U, 257U, 6151U}) {
     for (const std::size_t count : {1U, 2U, 7U}) {

@@ -15,7 +15,7 @@ namespace paceline::optim {
 
 enum class MomentumScale {
   None,  // Applies the momentum once per update, as the papers do.
-  // Treats a late gradient as if it had come on time. The gradient moves the parameters at once as
+  // Treats a stale gradient as if it had come on time. The gradient moves the parameters at once as
   // far as it would have by now, and the velocity holds the rest. Momentum counts samples: an
   // update of m pushes of n workers keeps momentum^(m/n).
   Backdated,
@@ -43,9 +43,9 @@ struct Backdating {
   double behind = 0;  // mean staleness of recent pushes, in supersteps
 };
 
-// A late gradient is backdated by this factor times its lateness. A factor of 1 treats it as if it
-// had come on time. But the steps in between did not see the gradient either, and a factor above 1
-// learns better (docs/explanation/learning.md).
+// A stale gradient is backdated by this factor times its staleness. A factor of 1 treats it as if
+// it had come on time. But the steps in between did not see the gradient either, and a factor above
+// 1 learns better (docs/explanation/learning.md).
 inline constexpr double kBackdating = 3;
 
 // Averages over about the last kMeanPushes pushes, or over all pushes while there are fewer.

@@ -71,7 +71,7 @@ TEST(Momentum, AGradientMovesAsFarInTheEndAmongAllUpdates) {
   }
 }
 
-// Compares with sums in double precision. A late gradient must move the weights at once as far as
+// Compares with sums in double precision. A stale gradient must move the weights at once as far as
 // it would have by now.
 TEST(Momentum, AgreesWithTheSum) {
   for (const bool nesterov : {false, true}) {

@@ -18,7 +18,7 @@ constexpr Named<ScheduleName> kSchedules[] = {{"constant", ScheduleName::Constan
 constexpr Named<LrScale> kLrScales[] = {{"per_sample", LrScale::PerSample},
                                         {"per_update", LrScale::PerUpdate}};
 
-// Returns the factor by which the schedule multiplies the rate, without the warm-up.
+// Returns the factor by which the schedule multiplies the learning rate, without the warm-up.
 double decay(const Schedule& schedule, double share) {
   switch (schedule.name) {
     case ScheduleName::Constant:

@@ -13,11 +13,11 @@ enum class ScheduleName { Constant, Step, Cosine };
 
 struct Schedule {
   ScheduleName name = ScheduleName::Constant;
-  std::vector<double> at = {};  // step: shares where the rate falls; rising, within (0, 1)
-  double factor = 0.1;          // step: multiplies the rate at each of these shares; > 0
-  // Share of the budget over which the rate rises linearly from a tenth of its scheduled value to
-  // the full value. It does not start at 0, so that the first update also moves the parameters.
-  // 0 <= warmup < 1.
+  std::vector<double> at = {};  // step: shares where the learning rate falls; rising, within (0, 1)
+  double factor = 0.1;          // step: multiplies the learning rate at each of these shares; > 0
+  // Share of the budget over which the learning rate rises linearly from a tenth of its scheduled
+  // value to the full value. It does not start at 0, so that the first update also moves the
+  // parameters. 0 <= warmup < 1.
   double warmup = 0;
 
   bool operator==(const Schedule&) const = default;

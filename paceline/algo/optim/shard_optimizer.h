@@ -45,12 +45,12 @@ class ShardOptimizer {
 
   // Starts one update. Then move() each element once, in ranges of any order. `share` (0 to 1) is
   // the share of its planned samples that the update has. `scheduled` must have passed check().
-  // If it is empty, each group has its first config and the rate `lr`.
+  // If it is empty, each group has its first config and the learning rate `lr`.
   void begin(float lr, float share, const Backdating& backdating = {},
              std::span<const Hyperparameters> scheduled = {}, const Clipping& clipping = {});
   // Both spans start at element `first` of the shard.
   void move(std::size_t first, std::span<float> parameters, std::span<const float> mean);
-  // Returns the squared norm of the numbers that clipping affects. `mean` starts at `first`.
+  // Returns the squared norm of the values that clipping affects. `mean` starts at `first`.
   double squared_norm(std::size_t first, std::span<const float> mean) const;
 
   // ---- state for checkpoints

@@ -32,7 +32,7 @@ TEST(ShardOptimizer, MovesEachPartByItsKind) {
   EXPECT_THAT(w, ElementsAre(0.125F, 1, 0.5F, 2, -0.5F));
 }
 
-// All shards of a run have as many vectors, so that a checkpoint can be cut anew.
+// All shards of a run have as many vectors, so that a checkpoint can be cut again.
 TEST(ShardOptimizer, AShardWithoutTrainedParametersKeepsAsManyVectors) {
   ShardOptimizer shard = make({{.momentum = 0.9}}, 3, {{3, TensorKind::Buffer}});
   ASSERT_EQ(shard.state_vectors(), 1U);

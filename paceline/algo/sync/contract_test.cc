@@ -1,4 +1,4 @@
-// What policy.h promises of every policy in the registry, whatever events come.
+// What policy.h guarantees for every policy in the registry, whatever events come.
 #include "paceline/algo/sync/contract.h"
 
 #include <algorithm>

@@ -1,4 +1,4 @@
-// DSSP as printed: the controller by its table, traces by hand, counts of a long run.
+// DSSP as published: the controller by its table, traces by hand, counts of a long run.
 #include "paceline/algo/sync/dssp_literal.h"
 
 #include <gmock/gmock.h>
@@ -32,7 +32,8 @@ TEST(DSSPControllerTest, AnOverdueSlowestIsExpectedNow) {
   EXPECT_EQ(dssp_extra_steps(pace(10, 8), pace(1, -2), 4), 0u);
 }
 
-// The double minimum as printed, over random tables that include intervals of 0 and overdue pushes.
+// The double minimum as published, over random tables that include intervals of 0 and overdue
+// pushes.
 TEST(DSSPControllerTest, AgreesWithTheDoubleMinimum) {
   Rng rng(3);
   for (int i = 0; i < 10'000; ++i) {

@@ -13,7 +13,7 @@ namespace {
 constexpr std::uint64_t kMonitoredPushes = 2;
 constexpr int kFirstPhaseSteps = 4;       // Twice the time that the monitored pushes should take.
 constexpr int kMeanWeightInverse = 10;    // a new interval has weight 0.1
-constexpr std::size_t kNamedWorkers = 8;  // Most workers that a reason names.
+constexpr std::size_t kNamedWorkers = 8;  // Maximum number of workers that a reason names.
 
 std::string seconds(Duration duration) { return cat(fixed(to_seconds(duration), 3), " s"); }
 

@@ -75,7 +75,7 @@ class ElasticBSP final : public PolicyBase {
   struct Worker {
     Time released{};
     Time last_push{};
-    Duration interval{};          // predicted; starts anew when the worker joins
+    Duration interval{};          // predicted; starts again when the worker joins
     std::uint64_t intervals = 0;  // measured since it joined
     std::uint64_t pushes = 0;     // in this superstep
     std::uint64_t quota = 0;      // pushes to make in this superstep; 0: none set

@@ -127,7 +127,7 @@ TEST(ElasticBSPTest, TheFirstStepOfAnIncarnationPredictsNothingOnceThereIsAnothe
   EXPECT_THAT(policy.step(push(0, 1, 110 * s)).reason, HasSubstr("barrier at 120.000 s"));
 }
 
-// The mean is kept over a barrier, and the time spent waiting is no part of an interval.
+// The mean is kept over a barrier, and the time spent waiting is not part of an interval.
 TEST(ElasticBSPTest, IntervalsLeaveWaitingOutAndSurviveTheBarrier) {
   ElasticBSP policy(with(1));
   policy.step(join(0));
@@ -258,7 +258,7 @@ TEST(ElasticBSPTest, AnIntervalCountsAs100HoursAtMost) {
   EXPECT_THAT(policy.step(push(0, 1, 400 * hour)).reason, HasSubstr("barrier at 1800000.000 s"));
 }
 
-// Pushes in 3,000 units with 5 % jitter, against the results of independent simulations.
+// Pushes in 3,000 units with 5% jitter, against the results of independent simulations.
 TEST(ElasticBSPTest, ThroughputOnAnUnevenCluster) {
   const std::vector<std::int64_t> speeds{1'000'000, 1'100'000, 1'300'000, 2'000'000};
   const auto mean_total = [&](ElasticBSP::Options options) {

@@ -26,7 +26,7 @@ struct Pushed {
   bool operator==(const Pushed&) const = default;
 };
 
-// A worker is gone, or there is no batch left for it. A gradient that it pushed before still
+// A worker is gone, or there is not a batch left for it. A gradient that it pushed before still
 // counts.
 struct Left {
   WorkerId worker;

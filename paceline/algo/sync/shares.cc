@@ -21,7 +21,7 @@ double lower_median(std::vector<double> values) {
 bool are_close(std::uint64_t a, std::uint64_t b) { return 3 * std::max(a, b) < 4 * std::min(a, b); }
 
 // Each worker takes as many grains as it computes by the deadline. If the batch has no room for
-// the least parts of all, only the largest parts count. `min_part` is a multiple of `grain`.
+// the minimum parts of all, only the largest parts count. `min_part` is a multiple of `grain`.
 std::vector<std::uint64_t> fill_until(double deadline, const Batching& batch,
                                       std::span<const Capability> workers) {
   std::vector<std::uint64_t> parts;

@@ -10,7 +10,7 @@
 // samples per second are not right either, because a step also has a fixed time that does not
 // shrink with its part. So StepTimer learns both times of each worker, and divide() uses them.
 //
-// This file divides a batch among unequal workers so that they end together.
+// This file divides a batch among heterogeneous workers so that they end together.
 //
 // Source: the model of a step's time is that of Cannikin (Nie et al. 2024, arXiv 2402.05302).
 namespace paceline::sync {
@@ -77,15 +77,15 @@ class ResizeTimer {
 
 struct Capability {
   StepTime time;
-  std::uint64_t capacity = 1;  // Most samples that the worker takes in a step.
+  std::uint64_t capacity = 1;  // Maximum number of samples that the worker takes in a step.
 };
 
 struct Batching {
   std::uint64_t samples = 1;   // Size of the whole batch.
-  std::uint64_t min_part = 1;  // Fewest samples in a part that is not empty.
+  std::uint64_t min_part = 1;  // Minimum number of samples in a part that is not empty.
   std::uint64_t grain = 1;     // Parts are multiples of it if that costs at most a tenth.
   std::uint64_t multiple = 1;  // Parts are always multiples of it. It divides `samples`.
-  // Parts are even, or else larger than 1, if that costs at most 2 %. Some scripts need that.
+  // Parts are even, or else larger than 1, if that costs at most 2%. Some scripts need that.
   bool prefers_pairs = false;
 
   bool allows(std::uint64_t part) const { return part >= min_part && part % multiple == 0; }
@@ -101,8 +101,8 @@ struct Shares {
 };
 
 // Finds the shares with which the last worker ends soonest. A worker that would delay the others
-// even with the least part gets 0. Returns null if the capacities do not cover the batch. The cost
-// is O(workers * 64).
+// even with the minimum part gets 0. Returns null if the capacities do not cover the batch. The
+// cost is O(workers * 64).
 std::optional<Shares> divide(const Batching& batch, std::span<const Capability> workers);
 
 // Returns when the last worker ends with these shares.

@@ -39,7 +39,7 @@ std::string replay(const std::string& text) {
   std::unique_ptr<SyncPolicy> policy;
   Time now{};
   while (std::getline(lines, line)) {
-    if (line.starts_with("  ")) continue;  // a reason: said anew
+    if (line.starts_with("  ")) continue;  // a reason: said again
     if (line.empty() || line.starts_with("#") || line.starts_with("policy ")) {
       if (line.starts_with("policy ")) policy = *make_policy(line.substr(7));
       out += line + "\n";

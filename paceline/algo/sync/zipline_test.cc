@@ -45,7 +45,7 @@ TEST(ZiplineTest, NegativeAndSignedZeroEndsKeepTheirOrder) {
   EXPECT_EQ(solve({{-5, -1, 4}, {-2, 0.0, 9}}), (Superstep<double>{-1, 1, 1, {2, 1}}));
 }
 
-// Over all choices: the least (wait, barrier); then the latest end not after it.
+// Over all choices: the smallest (wait, barrier); then the latest end not after it.
 template <typename T>
 Superstep<T> brute(const std::vector<std::vector<T>>& rows) {
   std::vector<std::size_t> choice(rows.size());

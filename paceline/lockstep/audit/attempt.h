@@ -16,7 +16,7 @@ struct AuditTeam {
   };
   WorkerId trainer;                    // The fastest worker.
   std::vector<Auditor> auditors = {};  // At least one, and the fastest one first.
-  std::uint64_t capacity = 1;          // Most positions that each worker computes at once.
+  std::uint64_t capacity = 1;          // Maximum positions per worker at once.
   sync::Batching batch = {};
   // A framework's adapter can add any number of accumulation windows to a step. A script's own loop
   // may count its iterations, so there a reading replaces the worker's part of a step.

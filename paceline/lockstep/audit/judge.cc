@@ -12,7 +12,7 @@ namespace {
 using FindingEffect = protocol::Finding::Effect;
 
 constexpr double kSmallError = 0.01;  // Largest relative error with which the run still slices.
-constexpr double kClearError = 0.03;  // Least relative error that needs no second batch.
+constexpr double kClearError = 0.03;  // Minimum relative error that needs no second batch.
 constexpr int kMaxRetries = 4;
 constexpr const char* kNotCompared =
     "the last audit has not compared the fastest worker with the others, because they are too slow "

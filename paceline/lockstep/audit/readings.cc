@@ -16,7 +16,7 @@ constexpr double kMinSize = 0.02;
 // Share of the movement between two windows that a straight line may fail to explain.
 constexpr double kCurvature = 0.25;
 // Limits for an error, over the change that dither makes. We have measured up to 1.0 for a whole
-// gradient. The few numbers of one group scatter more, and have reached 1.5.
+// gradient. The few values of one group scatter more, and have reached 1.5.
 constexpr double kOverDither = 1.5;
 constexpr double kGroupOverDither = 3;
 // A larger relative error may hide a gross fault, even if rounding can explain it.
@@ -236,7 +236,7 @@ Comparison compare(std::span<const Reading> readings, double earlier_norm, bool 
   const bool is_coupled = controls.swaps == Differ && !tight.has_schedule;
   const bool is_gross = loose.error > kLargestRounding;
   if (is_coupled || (is_gross && controls.swaps != AddUp)) {
-    if (tight.result == WorkersDiffer) tight.result = PartsDiffer;  // Their cards may be unlike.
+    if (tight.result == WorkersDiffer) tight.result = PartsDiffer;  // Their GPUs may differ.
     return tight;
   }
   using enum Comparison::Evidence;

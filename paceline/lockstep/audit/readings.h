@@ -14,9 +14,9 @@
 // the projections of the parts add up to that of the whole if the gradients do. It also keeps norms
 // on average, so their difference shows how large an error is.
 //
-// A GPU chooses the order of a sum by the card and by the tensor's shape. Below float32, the layers
-// amplify that rounding until correct parts differ from the whole by up to a tenth. Five controls
-// on one worker tell this from a fault, whatever the precision:
+// A GPU chooses the order of a sum by its model and by the tensor's shape. Below float32, the
+// layers amplify that rounding until correct parts differ from the whole by up to a tenth. Five
+// controls on one worker tell this from a fault, whatever the precision:
 //
 // - Four swap the thirds ABC of the samples. For a mean or a sum, g(ABC) + g(CAC) must equal
 //   g(CBC) + g(AAC). Each sample keeps its position and its kernels, so the limit stays tight.

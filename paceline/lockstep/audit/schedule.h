@@ -13,7 +13,7 @@ namespace paceline::core::lockstep {
 // Decides when audits are due. The first audit must end before the workers share a step. It cannot
 // find all faults: a loss term may be zero at the start, or a callback may switch it on later. So
 // another audit runs near the end, and brings each lasting fault into the verdict. Regular audits
-// find such a fault sooner. One runs after ten steps, and further ones take 1 % of the time.
+// find such a fault sooner. One runs after ten steps, and further ones take 1% of the time.
 class AuditSchedule {
  public:
   bool is_required() const { return is_required_; }  // The usual steps wait for an audit's end.

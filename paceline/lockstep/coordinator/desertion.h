@@ -25,7 +25,7 @@ enum class WorkStage : std::uint8_t {
 
 enum class Remedy : std::uint8_t {
   // These apply only while a machine is missing, and until their deadlines. They delay a shutdown.
-  AwaitReboot,       // The machine may join again, and start its script anew.
+  AwaitReboot,       // The machine may join again, and start its script again.
   AwaitLostMachine,  // The machine may still be running, with the model.
   // These always apply.
   AwaitStartup,  // Startup has its own deadlines.

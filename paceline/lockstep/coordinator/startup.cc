@@ -50,8 +50,8 @@ bool Startup::awaits_a_machine() const {
 }
 
 // After a takeover the run waits briefly for the workers of other hosts and the probes of their
-// links, so that all go on together and no replica has to travel. It waits longer only for a worker
-// that is known to be running, or if the best replica may still be missing.
+// links, so that all go on together and no replica has to be sent. It waits longer only for a
+// worker that is known to be running, or if the best replica may still be missing.
 bool Startup::has_regathered(bool is_ending) const {
   const std::vector<WorkerId> awaited = run_.liveness.awaited();
   const std::vector<WorkerId> present = run_.roster.present();

@@ -50,8 +50,8 @@ bool Training::receive(WorkerId member, const protocol::Message& message, const 
   return std::visit(dispatch, message);
 }
 
-// Only exact steps leave equal weights. Only a trusted machine may contribute to the metrics, or
-// get the outputs for another machine's samples.
+// Only synchronous steps leave equal weights. Only a trusted machine may contribute to the metrics,
+// or get the outputs for another machine's samples.
 void Training::relay_evaluation(WorkerId from, const Payload& payload) {
   const WorkerId main = run_.roster.main();
   const auto takes_part = [&](WorkerId id) {

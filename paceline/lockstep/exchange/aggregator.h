@@ -9,8 +9,8 @@
 
 namespace paceline::core::lockstep {
 
-// Most buckets that a worker has under way to one aggregator. That bounds the aggregator's memory,
-// although it never learns the model's size.
+// Maximum number of buckets that a worker has under way to one aggregator. That bounds the
+// aggregator's memory, although it never learns the model's size.
 inline constexpr std::size_t kMaxWindow = 32;
 
 // Averages buckets (exchange.h). When all workers of an attempt have sent a bucket, it sends them

@@ -6,7 +6,7 @@
 
 #include "paceline/lockstep/exchange/exchange.h"
 
-// A delta is one message of a merge, in the buckets in which it travels. A script reads and writes
+// A delta is one message of a merge, in the buckets in which it is sent. A script reads and writes
 // it as a stream: float32 values for the buffers, and then the blocks of compression/sparse.h for
 // the trained weights. Without groups, those are float32 values too.
 namespace paceline::core::lockstep {
@@ -39,7 +39,7 @@ class DeltaWriter {
 
   const Delta& delta() const { return delta_; }
   bool is_complete() const { return payloads_.size() == layout_.buckets(); }
-  const std::vector<Payload>& payloads() const { return payloads_; }  // as they travel
+  const std::vector<Payload>& payloads() const { return payloads_; }  // as they are sent
   // Measures the trained weights. It is not finite if any value was not.
   const sparse::Magnitude& magnitude() const { return magnitude_; }
 

@@ -15,7 +15,7 @@
 //   worker: Encoder --Bucket--> owner of the bucket: Averager --Mean--> every worker
 //   worker --Offer, Gathered--> coordinator: AllReduce --Commit or Reroute--> every worker
 //
-// The vector travels in buckets. So the first means come back while later buckets still go up, and
+// The vector is sent in buckets. So the first means come back while later buckets still go up, and
 // while the backward pass still computes them. The owners are aggregators on many hosts. In a small
 // run the coordinator owns all buckets. It then sees the exchange, and needs no Offer or Gathered.
 namespace paceline::core::lockstep {
@@ -95,7 +95,7 @@ class Encoder {
 
   const Payload& bucket(std::uint32_t index) const { return buckets_[index]; }
 
-  // The header that travels with each bucket. The caller sets its `norm`, `vote` and `is_pinned`
+  // The header that is sent with each bucket. The caller sets its `norm`, `vote` and `is_pinned`
   // before the last ready().
   protocol::Bucket head;
 

@@ -52,8 +52,8 @@ std::size_t block_bytes(const BucketFormat& format, std::uint32_t groups);
 // 2014). It takes 2 bytes for each float.
 //
 // Invariants: (1) the errors are finite; (2) only the error of a committed attempt is fed back, so
-// garbage that the guard has refused does not return; (3) an error returns only to a bucket of the
-// same format.
+// a corrupt gradient that the guard has refused does not return; (3) an error returns only to a
+// bucket of the same format.
 class ErrorFeedback {
  public:
   static std::uint64_t id_of(const protocol::ExchangeId& exchange, std::uint32_t attempt);

@@ -11,10 +11,10 @@ namespace {
 
 using protocol::Mode;
 
-constexpr double kNewShares = 1.03;   // Least speed-up for changing the shares.
+constexpr double kNewShares = 1.03;   // Minimum speed-up for changing the shares.
 constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
 // Penalty on the number of workers, because each further one may stall, and needs audits. A plan
-// with twice as many workers must be 3 % faster.
+// with twice as many workers must be 3% faster.
 constexpr double kCrowding = 0.04;
 constexpr std::size_t kTriedCounts = 32;
 constexpr double kMinHelp = 0.08;  // Speed relative to the fastest worker.

@@ -20,7 +20,7 @@ std::optional<Plan> choose_together(const PlannerInput& input,
                                     std::span<const Candidate> candidates);
 
 // Returns how many times as fast as `current` the steps would be with --merge. Returns null unless
-// the links are too slow for exact steps, and merges would clearly help.
+// the links are too slow for synchronous steps, and merges would clearly help.
 std::optional<double> gain_of_merging(PlannerInput input, std::span<const Candidate> candidates,
                                       const Plan& current);
 
@@ -31,7 +31,7 @@ bool links_allow_policy(const PlannerInput& input, std::span<const Candidate> ca
 inline constexpr std::string_view kNetworkObstacle =
     "a larger batch or a faster network would help";
 
-// Says in one sentence what the plan is, and why. `candidates` include those that sit out.
+// Says in one sentence what the plan is, and why. `candidates` include those that are idle.
 std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,
                     const Plan& plan);
 

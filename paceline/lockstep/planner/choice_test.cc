@@ -87,7 +87,7 @@ TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
        {std::tuple(26e6, 0.3, 1000), {42e6, 0.9, 1000}, {124e6, 2.5, 1000}, {42e6, 0.9, 100}}) {
     workers.clear();
     add(0.16 / step, 0.1);
-    add(0.16 / step, 0.1, megabits / 2.0);  // The probes have found half of the rate.
+    add(0.16 / step, 0.1, megabits / 2.0);  // The probes have found half of the bandwidth.
     input.float32_bytes = 4 * weights;
     for (Candidate& worker : workers) worker.overheads[Traffic::Merges] = 2.5e-9 * weights;
     EXPECT_THAT(reason(), HasSubstr("at every step"));

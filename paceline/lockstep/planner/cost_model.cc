@@ -16,7 +16,7 @@ constexpr double kFarFaster = 3;
 constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
 
 // Returns the seconds in which whole replicas come from other hosts. One may be needed now, and a
-// main worker that sits out needs one after each epoch.
+// main worker that is idle needs one after each epoch.
 double fetch_seconds(const Estimator& estimator, const Plan& plan, bool needs_copy) {
   const PlannerInput& input = estimator.input;
   const auto from_nearest = [&](const auto& holds) {
@@ -100,7 +100,7 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
     return worker.overheads.contains(kind) ? worker.overheads.at(kind) : guess;
   };
   // Until it is measured, the overhead within one machine or cluster counts as 0. A pessimistic
-  // guess could keep these workers from ever trying exact steps.
+  // guess could keep these workers from ever trying synchronous steps.
   const bool is_near = !worker.is_remote || !input.backends.of({all.front().id, worker.id}).empty();
   if (traffic == Traffic::Gradients && is_near) return measured_or(traffic, 0);
   const double encoding =
@@ -116,7 +116,7 @@ double Estimator::exact_exchange(const Plan& plan) const {
   return copies + gradient_wait(plan);
 }
 
-// A gradient travels during the backward pass of the step's last micro-batch.
+// A gradient is sent during the backward pass of the step's last micro-batch.
 double Estimator::gradient_wait(const Plan& plan) const {
   constexpr double kBackwardShare = 2.0 / 3;
   const Candidates workers = members(plan);

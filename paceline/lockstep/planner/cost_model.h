@@ -8,7 +8,7 @@
 // docs/explanation/speedup.md says how the benchmarks measure that.
 namespace paceline::core::lockstep {
 
-inline constexpr double kNewWorkers = 1.07;  // Least speed-up for changing the mode or the workers.
+inline constexpr double kNewWorkers = 1.07;  // Minimum speed-up to change mode or workers.
 
 using Candidates = std::vector<Candidate>;
 

@@ -16,9 +16,9 @@ constexpr double kAloneRound = 0.25;  // seconds
 constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
 constexpr double kCheapBits = 0.3;  // Fewer bits save hardly any time on a host.
 constexpr double kMaxBits = 2;
-constexpr double kLinkShare = 0.8;         // Share of a round for which its merge should travel.
+constexpr double kLinkShare = 0.8;         // Target share of a round for sending its merge.
 constexpr double kSecondsPerBit = 1.5e-9;  // A host's time for sending and applying messages.
-// Least gain for which merges become rarer than the steps. Their harm differs widely by task.
+// Minimum gain for which merges become rarer than the steps. Their harm differs widely by task.
 constexpr double kRarerMerges = 1.2;
 // Loss of learning for each step of a round, and further loss with messages of one bit.
 constexpr double kLossOfMerging = 0.15;

@@ -27,7 +27,7 @@ struct Plan {
   protocol::Mode mode = protocol::Mode::Alone;
   // Each worker's positions in a step.
   std::map<WorkerId, std::uint64_t> shares;
-  std::uint64_t steps = 1;  // Most steps in a round.
+  std::uint64_t steps = 1;  // Maximum number of steps in a round.
   Encoding encoding = {};
   double step_seconds = 0;
   double seconds_per_bit = 0;   // Time of a merge, for each bit a weight.

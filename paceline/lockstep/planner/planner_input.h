@@ -15,7 +15,7 @@
 // The planner's input: the workers, their links, the script and the user's choices.
 namespace paceline::core::lockstep {
 
-inline constexpr double kReplicaOverModel = 3;  // Adam keeps two numbers for each weight.
+inline constexpr double kReplicaOverModel = 3;  // Adam keeps two values for each weight.
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
@@ -41,7 +41,7 @@ struct Candidate {
   bool has_base = false;                     // Merges can bring it the run's weights.
   std::optional<sync::StepTime> bound = {};  // Its time, or else a cautious guess.
   double noise = 0;                          // Usual relative error of `time` in one step.
-  std::uint64_t largest_part = 0;            // Most positions on which it has made a few steps.
+  std::uint64_t largest_part = 0;            // Largest part on which it has made a few steps.
   sync::ResizeTimer resizes = {};
   std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
 
@@ -87,13 +87,13 @@ class Corrections {
 enum class Participation : std::uint8_t {
   Useful,    // Only the workers that make the run faster.
   Punctual,  // Each worker that can finish a small part without delaying the step.
-  All,       // Even a slow worker. Otherwise a load peak could make it sit out until a later trial.
+  All,       // Even a slow worker. Otherwise a load peak could leave it idle until a later trial.
 };
 
 struct UserChoices {
-  bool merges = false;  // All workers merge, and make no exact steps. It requires could_merge().
+  bool merges = false;  // Local SGD instead of synchronous steps. It requires could_merge().
   std::optional<std::uint64_t> merge_steps = {};  // Only the simulator fixes this interval.
-  bool forces_sharing = false;  // All workers share exact steps, even if that is slower.
+  bool forces_sharing = false;  // All workers share synchronous steps, even if that is slower.
   bool must_split = false;      // All workers get slices of a batch, whatever an audit finds.
   bool is_exact = false;        // The user allows nothing that changes the result.
   std::optional<Compression> compression = {};  // If unset, the planner chooses.
@@ -119,7 +119,7 @@ struct PlannerInput {
   UserChoices user = {};
   Corrections corrections = {};
   std::vector<Machine> machines = {};   // With only the aggregators that the run may use now.
-  Backends backends = {};               // Of torch.distributed, for exact steps.
+  Backends backends = {};               // Of torch.distributed, for synchronous steps.
   std::set<WorkerId> late = {};         // Workers that are expected back.
   double credit = 0;                    // Seconds, from the TimeBudget.
   std::optional<Refusal> refusal = {};  // Why the TimeBudget has refused a plan with more workers.

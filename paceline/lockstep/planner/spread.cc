@@ -10,7 +10,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kSpreadGain = 1.1;  // Least speed-up of aggregators over the coordinator.
+constexpr double kSpreadGain = 1.1;  // Minimum speed-up of aggregators over the coordinator.
 constexpr double kFarSlower = 2;     // Slowdown from which a link counts as unusual.
 constexpr double kMinSliceBucket = 8U << 10U;      // floats
 constexpr double kLargestSliceBucket = 1U << 20U;  // floats

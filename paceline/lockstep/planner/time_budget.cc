@@ -6,7 +6,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// The allowance is smaller than the promise. The rest covers errors of the estimates.
+// The allowance is smaller than the guaranteed limit. The rest covers errors of the estimates.
 constexpr double kAllowedShare = 0.0125;
 constexpr double kAllowedSteps = 1.6;
 constexpr double kAllowedSeconds = 0.9;
@@ -63,7 +63,7 @@ double TimeBudget::grace() const {
 }
 
 // A plan must pass two tests. It must be worth its cost, because credit is no reason to spend time.
-// And the run must keep its promise even if it ends at the first possible step.
+// And the run must keep its guarantee even if it ends at the first possible step.
 std::optional<Refusal> TimeBudget::refusal(const Request& request) const {
   if (is_waived_) return std::nullopt;
   if (request.upkeep > std::max(0.0, request.gain)) return Refusal::Upkeep;

@@ -14,9 +14,9 @@ enum class Refusal : std::uint8_t {
   Upkeep,     // Audits and validations at the ends of epochs take the plan's gain.
 };
 
-// Keeps this promise: a run takes at most 2 %, two steps and one second longer than its main worker
-// would take alone (ADR 27). A trial, an audit or a transfer is cheap by itself, but together they
-// can cost more than a slow machine gains. So all of them draw on one account:
+// Gives this guarantee: a run takes at most 2%, two steps and one second longer than its main
+// worker would take alone (ADR 27). A trial, an audit or a transfer is cheap by itself, but
+// together they can cost more than a slow machine gains. So all of them draw on one account:
 //
 //   credit = allowance + time that the steps so far would take alone - elapsed time
 //

@@ -15,7 +15,7 @@ namespace paceline::core::lockstep {
 class Exchanger;
 
 // The worker's side of the exchanges of one round. A Stepper puts vectors in and takes means out,
-// and never learns how they travel. `index` counts the round's exchanges.
+// and never learns how they are sent. `index` counts the round's exchanges.
 //
 // Invariants: (1) one exchange is open at most; (2) its means all come from the latest attempt.
 class RoundExchange {

@@ -9,8 +9,8 @@
 
 namespace paceline::core::lockstep {
 
-// The worker's side of the guard against garbage (core/gradient_guard.h). Invariant: only finite
-// gradients that the script has applied raise the limit.
+// The worker's side of the guard against corrupt gradients (core/gradient_guard.h). Invariant: only
+// finite gradients that the script has applied raise the limit.
 class GradientScreen {
  public:
   // A GradScaler lets gradients overflow on purpose, but only a few times in a row. Returns the

@@ -36,7 +36,7 @@ TEST_F(MergeStepperTest, OnePassBringsTheMeanWithoutTheOwnChangeAndMakesTheNextM
   receive(round(2, Mode::Local));
   ASSERT_EQ(next(), Action::Train);
   worker.loop().end_step();
-  EXPECT_EQ(next(), Action::Wait);  // One merge travels at most.
+  EXPECT_EQ(next(), Action::Wait);  // One merge is in flight at most.
   commit(1, 4);
   EXPECT_EQ(carry_out(Task::Merge), 3);
   EXPECT_EQ(next(), Action::Wait);

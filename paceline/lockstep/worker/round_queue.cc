@@ -51,7 +51,7 @@ void RoundQueue::restore(const protocol::Position& position, std::uint64_t round
 }
 
 std::shared_ptr<Stepper> RoundQueue::current() const {
-  // While the first round's merge travels, the script trains the second round (invariant 2).
+  // While the first round's merge is in flight, the script trains the second round (invariant 2).
   const std::size_t index = merging() && merging()->is_pushed() ? 1 : 0;
   return index < rounds_.size() ? rounds_[index] : nullptr;
 }

@@ -12,7 +12,7 @@ namespace paceline::core::lockstep {
 //
 // Invariants:
 //   (1) rounds finish in the order of their numbers;
-//   (2) only the first round merges, so one merge travels at most;
+//   (2) only the first round merges, so one merge is in flight at most;
 //   (3) an abandoned round's Stepper lives until the script has ended its step.
 class RoundQueue {
  public:

@@ -89,7 +89,7 @@ struct ScriptState {
   const std::uint64_t last_step;  // As in protocol::Enroll.
   const bool is_open_ended;       // The script finds the end of an epoch only when it gets there.
   const Layout layout;
-  // calloc() touches no page of a large vector, and only exact steps use it.
+  // calloc() touches no page of a large vector, and only synchronous steps use it.
   const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
                                                       std::free};
   std::span<float> vector;  // The header, and then a gradient.

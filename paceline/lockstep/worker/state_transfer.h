@@ -36,7 +36,7 @@ class StateTransfer {
   };
   // The script must load a replica before it does anything else.
   bool has_delivery() const { return incoming_ && incoming_->load_round(); }
-  std::optional<Delivery> hand_over();  // Null while the replica travels.
+  std::optional<Delivery> hand_over();  // Null while the replica is in flight.
   const std::optional<Replica>& spare() const { return spare_; }
 
  private:

@@ -38,8 +38,8 @@ class Stepper {
   virtual bool may_apply(double norm);
   // The script can no longer undo the step. It calls this before an update at the latest.
   void pin() { step_->is_pinned = true; }
-  // A driver that imitates a slow machine delays the exchange of a complete gradient, and
-  // end_step(), until this time. A part takes its share of the least time for a whole batch.
+  // A driver that emulates a slow machine delays the exchange of a complete gradient, and
+  // end_step(), until this time. A part takes its share of the minimum time for a whole batch.
   Time floor(Duration of_a_batch, bool is_in_exchange) const;
   virtual void count_overhead(Duration overhead);
   // Returns false if the round cannot go on. It never goes on after abort_step().

@@ -9,7 +9,7 @@
 #include "paceline/parameter_server/coordinator/script_states.h"
 
 // The shards lie on several servers, and change with each update. A separate request would reach
-// the servers at different versions, and save a model that never existed. So the request travels
+// the servers at different versions, and save a model that never existed. So the request is sent
 // inside a decision, and training need not pause.
 namespace paceline::core::ps {
 

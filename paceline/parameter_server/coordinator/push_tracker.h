@@ -10,10 +10,10 @@
 
 #include "paceline/parameter_server/coordinator/samples/ledger.h"
 
-// A push travels as one message for each server, and its worker may die between two of them.
+// A push is sent as one message for each server, and its worker may die between two of them.
 // Applying such a push would change only some shards. So the tracker collects the servers' reports,
 // and a push is complete only when all servers hold it. The policy never hears of an incomplete
-// push (promise 2).
+// push (invariant 2).
 namespace paceline::core::ps {
 
 // A push that the policy has released and has not decided.
@@ -38,7 +38,8 @@ struct PendingPush {
   }
 };
 
-// Most reports that the coordinator keeps before it can use them. Servers repeat the others.
+// Maximum number of reports that the coordinator keeps before it can use them. Servers repeat the
+// others.
 inline constexpr std::size_t kMaxReports = 1U << 18U;
 
 // Servers may hold pushes of incarnations that this coordinator did not number. No policy knows of

@@ -137,7 +137,7 @@ bool Recovery::lease_again(const std::vector<protocol::Range>& samples) {
 bool Recovery::adopt(WorkerId id, const protocol::InFlight& in_flight) {
   const auto& [incarnation, step, samples] = in_flight;
   if (options_.history.term == 0 || samples.ranges.empty() || tried_.contains(id)) return false;
-  if (recodes_) return false;  // A new code gives out all samples anew.
+  if (recodes_) return false;  // A new code gives out all samples again.
   const protocol::Grant* const grant = last_grant(furthest_server(), id, incarnation);
   if (grant == nullptr || grant->is_decided || grant->recipient.step != step) return false;
   read_servers();

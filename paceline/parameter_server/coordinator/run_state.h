@@ -33,7 +33,7 @@ struct RunState {
   Ledger ledger;
   PushTracker pushes;  // Expects the pushes of the workers that are in flight.
   Version version = 0;
-  std::optional<protocol::PolicyState> policy = {};  // null: the policy begins afresh
+  std::optional<protocol::PolicyState> policy = {};  // null: the policy starts from scratch
   std::map<WorkerId, WorkerLease> workers = {};      // Other workers begin with step 0.
   std::optional<Batch> superstep = {};               // under a code: the samples in flight
 

@@ -25,8 +25,8 @@ class Strategy {
 
   // Returns the planned samples of a superstep, if all workers together take `whole` samples and
   // the budget has `left` more. Under BSP a short last superstep is a full step, as a short last
-  // batch is on one machine. Other policies apply late pushes one by one. A smaller plan would give
-  // each of the last pushes up to n times its usual rate, and spoil the final model.
+  // batch is on one machine. Other policies apply stale pushes one by one. A smaller plan would
+  // give each of the last pushes up to n times its usual learning rate, and spoil the final model.
   std::uint64_t planned_size(std::uint64_t whole, std::uint64_t left) const;
 
  private:

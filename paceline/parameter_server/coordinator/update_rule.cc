@@ -53,10 +53,11 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
   return update;
 }
 
-// A very late gradient throws the model off for a moment. In mid-run, the next fresh gradients
+// A very stale gradient throws the model off for a moment. In mid-run, the next fresh gradients
 // repair that. But a run ends with its latest gradients, and so does each epoch of a script. At a
-// constant rate that has cost up to ten points on CIFAR-10. So the rate falls linearly over the
-// last few steps. This returns the factor, which is always 1 if no gradient is late.
+// constant learning rate that has cost up to ten points on CIFAR-10. So the learning rate falls
+// linearly over the last few steps. This returns the factor, which is always 1 if no gradient is
+// late.
 double UpdateRule::cooldown(double step_size) const {
   constexpr double kLengthOverStaleness = 5;
   constexpr double kLargestShare = 0.05;  // of the budget, or of a script's epoch

@@ -9,10 +9,10 @@ namespace paceline::core::ps {
 
 // A policy says which pushes make an update, but not how far the update moves the model. With n
 // workers, ASP makes n updates where BSP makes one, and its gradients are stale. The same learning
-// rate and momentum would then train very differently. So this rule scales the rate by the update's
-// share of a step, and gives the servers the mean staleness so far. They correct the momentum
-// of each parameter group with it (algo/optim/momentum.h). The options lr_scale and momentum_scale
-// switch these two corrections off.
+// rate and momentum would then train very differently. So this rule scales the learning rate by the
+// update's share of a step, and gives the servers the mean staleness so far. They correct the
+// momentum of each parameter group with it (algo/optim/momentum.h). The options lr_scale and
+// momentum_scale switch these two corrections off.
 class UpdateRule {
  public:
   UpdateRule(const CoordinatorOptions& options, const Roster& roster, const Ledger& ledger,

@@ -22,11 +22,11 @@ class GradientCode {
   virtual ~GradientCode() = default;
   virtual std::string spec() const = 0;          // With every option spelled out.
   virtual std::uint32_t partitions() const = 0;  // In one superstep.
-  virtual std::uint32_t stragglers() const = 0;  // Most workers that may be missing.
+  virtual std::uint32_t stragglers() const = 0;  // Maximum number of workers that may be missing.
   virtual bool needs_whole_tensors() const = 0;  // Shards end between tensors.
   virtual Status check(
       std::span<const Tensor> tensors) const = 0;  // Fails for a model that does not fit.
-  // Returns the floats that travel for a matrix of this rank, or null if it travels plainly.
+  // Returns the floats that are sent for a matrix of this rank, or null if it is sent uncompressed.
   virtual std::optional<std::uint64_t> low_rank_size(const TensorShape& shape,
                                                      std::uint32_t rank) const = 0;
   // Returns a warning if these ranks save almost nothing. A partition has `batch` samples.

@@ -30,8 +30,8 @@ namespace paceline::core::ps {
 class CodeLibrary;  // codes.h
 
 // Merges the hyperparameters of another gradient of the same update into `chosen`. All workers
-// follow one schedule. The highest rate counts, because a skipped step has a rate of 0. A tensor
-// stays skipped only if both gradients lack it.
+// follow one schedule. The highest learning rate counts, because a skipped step has a rate of 0. A
+// tensor stays skipped only if both gradients lack it.
 void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
                            std::span<const protocol::Hyperparameters> other);
 

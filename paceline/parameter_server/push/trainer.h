@@ -65,7 +65,7 @@ using ConstShards = std::span<const std::span<const float>>;
 
 // A Trainer owns a worker's model and data, and computes batches. ModelTrainer implements it for
 // LibTorch, Eigen and the simulator. python_bridge implements it for a Python script, and
-// sim::Script imitates such a script.
+// sim::Script emulates such a script.
 //
 // Only the worker's compute thread calls a trainer, except for info(). Every call may block. An
 // error fails one batch, and the trainer stays usable.

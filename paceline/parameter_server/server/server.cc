@@ -161,7 +161,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   // The server ignores a push of another incarnation, or of a step that it never released.
   if (push != push_of(*worker->released)) return;
   worker->last_come = push;
-  if (worker->is_decided(push)) return;  // It was cancelled while it travelled.
+  if (worker->is_decided(push)) return;  // It was cancelled while it was in flight.
   const auto decoded = decode_push(message.compression, encoded, configure_.parts, pool_);
   if (!decoded) return out_.send(from, protocol::PushRefused{push, to_string(decoded.error())});
   const Payload& payload = *decoded;

@@ -43,8 +43,8 @@ struct ServerOptions {
 //       one push for each step that the coordinator has begun and not decided;
 //   (4) parameters that were sent never change;
 //   (5) after a Lead, the server ignores every coordinator of an earlier term.
-// Memory (promise 9): the shard, the optimizer's state, one snapshot, the held pushes and the views
-// of quantized pulls. While a checkpoint travels, the shard and the state exist twice.
+// Memory (invariant 9): the shard, the optimizer's state, one snapshot, the held pushes and the
+// views of quantized pulls. While a checkpoint is in flight, the shard and the state exist twice.
 class Server {
  public:
   // `pool` and options.codes outlive the server.

@@ -6,7 +6,7 @@
 namespace paceline::core::ps {
 namespace {
 
-constexpr std::size_t kMaxMarkers = 16;  // Most versions that servers may be apart.
+constexpr std::size_t kMaxMarkers = 16;  // Maximum number of versions that servers may be apart.
 
 }  // namespace
 

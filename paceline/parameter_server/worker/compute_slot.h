@@ -14,7 +14,7 @@ namespace paceline::core::ps {
 // Invariant: the result of a task that was disowned never comes out.
 class ComputeSlot {
  public:
-  // step_floor: no whole batch takes less time. This imitates a slow machine.
+  // step_floor: no whole batch takes less time. This emulates a slow machine.
   explicit ComputeSlot(Duration step_floor, BatchSplit split = {})
       : step_floor_(step_floor), split_(split) {}
 
@@ -22,7 +22,7 @@ class ComputeSlot {
   bool is_busy() const { return state_ == State::Busy; }  // with a task that is still wanted
   bool has_work() const { return is_busy() || state_ == State::Holding; }
 
-  void begin_task() { state_ = State::Busy; }  // It is no batch.
+  void begin_task() { state_ = State::Busy; }  // It is not a batch.
   void begin_batch(const Compute& compute, Time now);
   // The thread has answered. False: nobody wants the answer.
   bool end_task();

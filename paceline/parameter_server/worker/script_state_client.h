@@ -34,7 +34,7 @@ class ScriptStateClient {
   ForScript take_news() { return std::exchange(news_, {}); }
 
   // ---- the coordinator
-  void rejoin();  // The worker joins anew, perhaps on another link.
+  void rejoin();  // The worker joins again, perhaps on another link.
   void take(const protocol::Welcome& welcome);
   bool awaits_first_state() const { return first_ == First::Asked; }
   void take(const protocol::ScriptState& state);

@@ -28,7 +28,7 @@ class StepRunner {
   // The samples that a trainer may read ahead. The step of the result means nothing.
   protocol::Lease samples() const;
 
-  // Forgets the steps that have not begun, because a new coordinator will lease them anew. False:
+  // Forgets the steps that have not begun, because a new coordinator will lease them again. False:
   // no step is in flight.
   bool keep_begun();
   protocol::InFlight in_flight() const;

@@ -401,7 +401,7 @@ void Worker::on(const FromScript& said) {
   } else if (std::holds_alternative<protocol::ScriptState>(said.message)) {
     if (session_.is_welcome()) script_.give(said.payload);
   } else if (const auto* timing = std::get_if<protocol::ScriptTiming>(&said.message)) {
-    // The step floor imitates a slower machine, and the script's own clock does not see it.
+    // The step floor emulates a slower machine, and the script's own clock does not see it.
     protocol::ScriptTiming floored = *timing;
     floored.step_seconds = std::max(timing->step_seconds, to_seconds(options_.step_floor));
     if (stay_) out_.send(kCoordinator, floored);

@@ -34,7 +34,7 @@ struct WorkerOptions {
   bool caches_model = false;  // It keeps the newest weights in a CachedModel.
   const CodeLibrary* codes =
       nullptr;            // Must outlive the worker. Null: a run with a code is refused.
-  Duration step_floor{};  // Least time for a gradient, to imitate a slow machine.
+  Duration step_floor{};  // Minimum time for a gradient, to emulate a slow machine.
   Duration retry = std::chrono::seconds(1);  // The wait for a repetition doubles up to retry_max.
   Duration retry_max = std::chrono::seconds(8);
   // Time without reaching a server, while the run goes on, after which the worker gives its samples

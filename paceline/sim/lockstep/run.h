@@ -50,7 +50,7 @@ class Run : protected Driver {
   void on_end(Pid pid, const ProcessEnd& end) override;
   void perform(Pid pid, const core::Input& input) override;
   void on_output(Pid pid, core::Output& output) override;
-  std::optional<Hosts::End> run_to_end();  // Returns null if the run is cut or breaks a promise.
+  std::optional<Hosts::End> run_to_end();  // Returns null if the run is cut or breaks an invariant.
   void write(Pid pid, const core::Save& save, const std::function<void()>& on_disk = {});
   StepClock& clock_of(NodeId worker) { return clocks_[worker.index % clocks_.size()]; }
 

@@ -26,7 +26,7 @@ lockstep::Setup with_slowdowns(const std::vector<double>& slowdowns) {
   return setup;
 }
 
-// Expects that the run keeps its promises, and reports about its true speed-up.
+// Expects that the run keeps its invariants, and reports about its true speed-up.
 Outcome run_well(const lockstep::Setup& setup, double min_speedup) {
   Outcome outcome = run(setup);
   EXPECT_EQ(outcome.failure, "");
@@ -39,7 +39,7 @@ Outcome run_well(const lockstep::Setup& setup, double min_speedup) {
 }
 
 // The first seeds of `paceline-swarm --lockstep`. CI runs thousands.
-TEST(Lockstep, KeepsEveryPromiseUnderFaults) {
+TEST(Lockstep, KeepsEveryInvariantUnderFaults) {
   std::uint64_t complete = 0;
   for (std::uint64_t seed = 1; seed <= 200; ++seed) {
     const Outcome outcome = run(draw_setup(seed));
@@ -236,7 +236,7 @@ TEST(Lockstep, AFirstMachineWithoutWorkersAwaitsAnotherUntilItsDeadline) {
   }
 }
 
-// Promise 12 says that no garbage is saved. This test says who is named and removed.
+// Invariant 12 says that no corrupt weights are saved. This test says who is named and removed.
 TEST(Lockstep, NamesAWorkerThatComputesGarbageAndRemovesItIfItGoesOn) {
   for (const bool merges : {false, true}) {
     for (const std::uint32_t bad : {0U, 1U}) {

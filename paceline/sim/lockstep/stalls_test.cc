@@ -10,7 +10,7 @@ namespace stalls_test {
 using std::chrono::milliseconds;
 using std::chrono::seconds;
 
-// Equal workers make 240 exact steps in two epochs. A batch takes 240 ms alone.
+// Equal workers make 240 synchronous steps in two epochs. A batch takes 240 ms alone.
 lockstep::Setup equal(std::uint32_t workers) {
   lockstep::Setup setup{
       .run = {.workers = workers, .forces_sharing = true},
@@ -53,7 +53,7 @@ double longest_step_on_first_host(const Outcome& outcome, Time after) {
   return to_seconds(longest);
 }
 
-TEST(Stalls, KeepEveryPromise) {
+TEST(Stalls, KeepEveryInvariant) {
   std::size_t stalls = 0;
   for (std::uint64_t seed = 1; seed <= 70; ++seed) {
     const Outcome outcome = run(draw_rough(seed));

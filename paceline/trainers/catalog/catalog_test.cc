@@ -38,7 +38,7 @@ TEST(Catalog, CountsTheParameters) {
   EXPECT_EQ(count("resnet20", {3, 32, 32}, 10), 269722U);
   EXPECT_EQ(count("resnet110", {3, 32, 32}, 10), 1727962U);
   EXPECT_EQ(count("resnet50", {3, 32, 32}, 100), 755802U + 90 * 64 + 90);
-  // 13 convolutions of configuration D, two numbers a channel for batch norm, dense layers.
+  // 13 convolutions of configuration D, two values per channel for batch norm, dense layers.
   EXPECT_EQ(count("vgg16", {3, 32, 32}, 10), 14710464U + 2 * 4224 + 2 * (512 * 513) + 5130);
 }
 
@@ -104,7 +104,7 @@ TEST(Catalog, RefusesImagesThatAreTooSmallAndNonsense) {
   EXPECT_THAT(net.error(), HasSubstr("conv gets 1 x 3 x 3"));
 }
 
-// Other machines' runs begin with the same numbers: they are part of the contract.
+// Other machines' runs begin with the same values: they are part of the contract.
 TEST(InitialValues, DependOnTheSeedAndTheName) {
   const auto list = tensors("lenet", {1, 28, 28}, 10).value();
   const std::vector<float> a = initial_values(list, 1);

@@ -167,8 +167,8 @@ DataSource synthetic() {
 // Each class has three clusters in kDimensions dimensions. A linear model cannot separate the
 // classes, but a hidden layer can. A sample is a point of a cluster, mapped to the pixels by a
 // fixed linear map, plus noise. The clusters overlap, so no model gets every sample right. With
-// batches of 32, rate 0.05 and 15 epochs, softmax ends at 74 %, mlp_small at 92 % and mlp at 94 %.
-// mlp_small needs 6 epochs for 90 %.
+// batches of 32, learning rate 0.05 and 15 epochs, softmax ends at 74%, mlp_small at 92% and mlp at
+// 94%. mlp_small needs 6 epochs for 90%.
 
 constexpr std::uint64_t kSyntheticSeed = 2021;
 constexpr std::size_t kDimensions = 20;

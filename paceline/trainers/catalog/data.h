@@ -81,7 +81,7 @@ class Images {
  public:
   explicit Images(std::shared_ptr<const Dataset> data);
   const Dataset& data() const { return *data_; }
-  // Writes the sample's [channels, height, width] numbers. Returns where the next image goes.
+  // Writes the sample's [channels, height, width] floats. Returns where the next image goes.
   float* copy(std::uint64_t sample, float* to) const;
 
  private:

@@ -13,11 +13,11 @@
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/tabular/table.h"
 
-// Real gradients without LibTorch, for the laboratory and the wheel: those of the catalogue's
+// Real gradients without LibTorch, for the simulator and the wheel: those of the catalogue's
 // models that are dense layers alone, by Eigen. Parameters, initial values, images and loss are
 // those of the LibTorch models.
 //
-// Numbers that are not finite go through: a run that diverges has a loss of NaN and goes on.
+// Values that are not finite go through: a run that diverges has a loss of NaN and goes on.
 namespace paceline::train {
 
 // The seed decides the initial parameters. A model with other than dense layers is an error.

@@ -42,7 +42,7 @@ std::unique_ptr<core::GradientSource> make_source(const std::string& model,
   return make_native(model, data, data, seed).value().gradients;
 }
 
-// Biases and weights that are no starting values: zeros would hide a wrong place.
+// Biases and weights that are not initial values: zeros would hide a wrong place.
 std::vector<float> scattered(const core::GradientSource& source) {
   Rng rng(11);
   std::vector<float> parameters(source.parameter_count());
@@ -239,7 +239,7 @@ TEST(NativeSource, ShardsMayBeCutAnywhere) {
   EXPECT_EQ(joined, whole.gradient);
 }
 
-// Else a run of the laboratory would depend on which worker was asked before.
+// Else a run of the simulator would depend on which worker was asked before.
 TEST(NativeSource, AGradientDependsOnNothingButItsTask) {
   const auto data = noise_data({1, 8, 8}, 10, 300);
   const auto one = make_source("mlp", data);

@@ -24,7 +24,7 @@ Result<std::unique_ptr<core::GradientSource>> make_source(const Builtin& builtin
 // Reads the test set.
 Result<std::unique_ptr<core::Evaluation>> make_evaluation(const Builtin& builtin);
 
-// Makes sources for the laboratory. LibTorch computes on the calling thread alone.
+// Makes sources for the simulator. LibTorch computes on the calling thread alone.
 Result<core::Sources> make_torch(std::string_view model, std::shared_ptr<const Dataset> train,
                                  std::shared_ptr<const Dataset> test, std::uint64_t seed);
 

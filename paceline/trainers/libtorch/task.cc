@@ -160,7 +160,7 @@ class FlatModel {
   void begin_gradient() { unread_ = parts_.size(); }
 
   // Copies the gradient from its end. During the backward pass it stops at a tensor without one.
-  // The gradient of a buffer is its value at set() minus its value now. Returns whether all numbers
+  // The gradient of a buffer is its value at set() minus its value now. Returns whether all values
   // are finite.
   bool get_gradient(std::span<const std::span<float>> shards, bool is_complete) {
     PACELINE_CHECK(total(shards) == size_, "the vector is the model's");
@@ -351,7 +351,7 @@ class TorchTask final : public core::GradientSource, public core::Evaluation {
 
  private:
   // Lets the gradients of the later layers leave. If a tensor gets a second gradient, as in a
-  // nested backward pass, those may change too, and the push begins anew after the pass.
+  // nested backward pass, those may change too, and the push starts again after the pass.
   void before_gradient(const at::Tensor& tensor) {
     constexpr std::uint64_t kBucket = 1U << 18U;  // floats
     stop_if_cancelled();

@@ -32,7 +32,7 @@ struct Task {
   //   - Buffers (batch norm's running statistics) are averaged over the workers by samples.
   //   - One tensor under two names (tied weights) is trained once and saved under both.
   // The tensors may be on one GPU. That has run only on a simulated device, never on a real GPU.
-  // All numbers are sent as float32. Half precision and integers up to 2^24 stay exact; integers
+  // All values are sent as float32. Half precision and integers up to 2^24 stay exact; integers
   // are rounded when they arrive. Double precision is rounded to float32.
   std::vector<NamedTensor> tensors;
   // Like torch::nn::Module::train(). It gets true before a gradient and false before an evaluation.

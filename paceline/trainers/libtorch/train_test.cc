@@ -126,7 +126,7 @@ TEST(Task, AModelOnAGpuIsCopiedByLibTorch) {
   EXPECT_EQ(moved["to host"], 3 * sizeof(float));
 }
 
-// Whoever computes a batch, and after whatever else, drops the same numbers.
+// Whoever computes a batch, and after whatever else, drops the same values.
 TEST(Task, ChanceIsTheBatchsOwn) {
   Small one;
   Small two;
@@ -268,7 +268,7 @@ TEST(Task, ExceptionsBecomeErrors) {
               HasSubstr("the loss must be a scalar"));
 }
 
-// Else `paceline check` and the laboratory would speak of another model.
+// Else `paceline check` and the simulator would speak of another model.
 TEST(CatalogModel, HasTheCataloguesTensorsAndGivesLogits) {
   const at::NoGradGuard no_grad;
   for (const Model& entry : models()) {
@@ -345,7 +345,7 @@ TEST(Native, EqualsLibTorchOnTheGeneratedData) {
   for (const std::string& model : native_models()) expect_same(model, "synthetic");
 }
 
-// Each thread of the laboratory has a pair; what it gets must not depend on which thread it is.
+// Each thread of the simulator has a pair; what it gets must not depend on which thread it is.
 TEST(Builtin, PairsShareDataAndGiveTheSameBitsOnEveryThread) {
   const auto make = torch_sources("cnn", "synthetic");
   const auto work = [&make](std::uint64_t seed, Answer& got) {

@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/lockstep/run.h"
 #include "tests/sim/checked_hosts.h"
-#include "tests/sim/lockstep/promises.h"
+#include "tests/sim/lockstep/invariants.h"
 #include "tests/sim/lockstep/test_script.h"
 
 namespace paceline::sim::lockstep {
@@ -38,13 +38,13 @@ std::string text_of(const protocol::Message& message) {
   return text;
 }
 
-// A Run whose agents start TestScripts, and which shows its progress to the Promises.
+// A Run whose agents start TestScripts, and which shows its progress to the Invariants.
 class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
  public:
   // The run adds to the outcome. All arguments outlive it. Without a `checker`, it checks only the
   // hosts.
   CheckedRun(const Setup& setup, Workload& workload, const SimOptions& options, Learner& learner,
-             Promises* checker, Outcome& outcome)
+             Invariants* checker, Outcome& outcome)
       : CheckedHosts(setup.cluster, workload, options, learner, checker != nullptr, outcome),
         setup_(setup),
         checker_(checker),
@@ -286,8 +286,8 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   }
 
   // The run may go on without a script that it cannot reach, and later overwrite that script's
-  // steps. It also goes back on purpose, to undo garbage, a spike, or a step that one worker has
-  // skipped.
+  // steps. It also goes back on purpose, to undo corrupt gradients, a spike, or a step that one
+  // worker has skipped.
   void restored(const protocol::Position& before, const protocol::Position& now) override {
     if (checker_ == nullptr) return;
     const Program& program = setup_.program;
@@ -351,7 +351,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
   void note(const std::string& text) override { log(running_, text); }
 
   const Setup& setup_;
-  Promises* checker_;
+  Invariants* checker_;
   Outcome& outcome_;
   Collectives collectives_{scenario_.seed, setup_.collective_faults, setup_.group_forming};
   std::deque<Record> records_;  // One for each process.
@@ -369,7 +369,7 @@ class CheckedRun final : CheckedHosts<Run>, TestScript::Listener {
 }  // namespace
 
 Outcome run(const Setup& setup, const SimOptions& options) {
-  Promises checker(setup);
+  Invariants checker(setup);
   Outcome outcome;
   for (std::optional<Setup> next = setup; next && outcome.failure.empty();) {
     const Setup current = std::move(*next);

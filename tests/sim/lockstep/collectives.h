@@ -12,7 +12,7 @@
 
 namespace paceline::sim::lockstep {
 
-// Imitates the all-reduces of torch.distributed. Like the real ones, it matches the calls of a
+// Emulates the all-reduces of torch.distributed. Like the real ones, it matches the calls of a
 // group by their order alone, so a worker that is out of step gets a wrong sum.
 class Collectives {
  public:

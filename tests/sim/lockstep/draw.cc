@@ -117,7 +117,7 @@ class SetupDrawer {
     program.skips_alone = program.skips_every > 0 && one_in(2);
     if (one_in(2)) program.validation = from_seconds(scale(0.001, 25));
     if (!one_in(4)) program.copy = from_seconds(scale(1e-5, 0.03));
-    if (one_in(25) && program.steps < 20) program.padding = 70'000;  // It travels in three buckets.
+    if (one_in(25) && program.steps < 20) program.padding = 70'000;  // It is sent in three buckets.
     if (setup_.cluster.seed % 7 < 2) program.validates_every = 2 + setup_.cluster.seed % 11;
   }
 
@@ -321,7 +321,8 @@ Setup with_transport(Setup setup, std::uint64_t seed) {
 
 Setup draw_setup(std::uint64_t seed) {
   Setup setup = with_transport(SetupDrawer(seed).draw(), seed);
-  // Workers that have sat out miss a second training, so garbage could leave no healthy one.
+  // Workers that have been idle miss a second training, so corrupt gradients could leave no healthy
+  // one.
   const bool trains_twice = seed % 2 == 0 && !setup.program.garbage;
   if (seed % 3 == 0 && setup.program.epoch_steps > 0) setup.second_phase = {1, trains_twice};
   return setup;

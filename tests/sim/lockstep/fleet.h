@@ -6,7 +6,7 @@
 
 #include "tests/sim/lockstep/setup.h"
 
-// This file checks the promise of core::lockstep::TimeBudget on fleets of unequal hosts.
+// This file checks the guarantee of core::lockstep::TimeBudget on fleets of heterogeneous hosts.
 namespace paceline::sim::lockstep {
 
 // Draws 2 to 8 hosts with steady speeds down to 1/30, and a script of 10 to 1,000 steps with
@@ -25,13 +25,13 @@ Outcome check_long_fleet(const Setup& fleet, const SimOptions& options = {});
 // Compares runs with times that it computes from their setups, without the run's own estimates.
 class FleetCheck {
  public:
-  // Runs a fleet. The outcome fails if it takes 2 %, two steps and one second longer than its main
+  // Runs a fleet. The outcome fails if it takes 2%, two steps and one second longer than its main
   // worker alone.
   Outcome run(const Setup& fleet, const SimOptions& options = {});
 
-  // A run that always trained alone would keep that promise. So 30 % of the fleets must have 100
-  // steps and a fixed exact plan that is 1.3 times as fast as their fastest host. There, exact
-  // steps must reach a median of 0.9 of that plan's speed.
+  // A run that always trained alone would keep that guarantee. So 30% of the fleets must have 100
+  // steps and a fixed exact plan that is 1.3 times as fast as their fastest host. There,
+  // synchronous steps must reach a median of 0.9 of that plan's speed.
   bool has_gained() const;
   std::string summary() const;
 

@@ -86,7 +86,7 @@ void Judge::skipped(const Ranges& parts) {
   }
 }
 
-// A script that skips an exact step takes it that all others skip it too. If they are lost,
+// A script that skips a synchronous step takes it that all others skip it too. If they are lost,
 // nobody can know better.
 void Judge::see(const protocol::Assign& assign) {
   is_rounded_ = is_rounded_ || compression::is_lossy(assign.encoding.compression);
@@ -98,7 +98,7 @@ void Judge::see(const protocol::Assign& assign) {
 bool Judge::is_garbage(std::span<const float> model) { return !(std::abs(model[1]) < 100); }
 
 std::string Judge::check(std::span<const float> model, const protocol::Position& position) {
-  if (is_garbage(model)) return {};  // Promise 12 says where garbage may be.
+  if (is_garbage(model)) return {};  // Invariant 12 says where corrupt weights may be.
   if (std::string wrong = check_id(model, position); !wrong.empty()) return wrong;
   if (std::string wrong = check_counters(model, position); !wrong.empty()) return wrong;
   // If only one worker skips a step, no run of the script alone is there to compare with.

@@ -14,13 +14,14 @@ namespace paceline::sim::lockstep {
 
 using Tallies = std::vector<protocol::Tally>;
 
-// The Judge trains a Model, and checks each replica against promises 6, 13 and 14 (checked_run.h).
+// The Judge trains a Model, and checks each replica against invariants 6, 13 and 14
+// (checked_run.h).
 //
 // A replica shows how it was trained. Before its padding, it has
 //   - a few weights with a nonlinear optimizer, which show the order and the size of the steps;
 //   - a counter for each position, which a step raises by 1, and a merge by a fraction;
 //   - a tag for each position, which is the counter times the number of the attempt. So a merge of
-//     two attempts has a tag that is no whole multiple of its counter.
+//     two attempts has a tag that is not an integer multiple of its counter.
 class Judge final : public Learner {
  public:
   // `has_faults` is false if the run loses no worker and no link.

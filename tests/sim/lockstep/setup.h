@@ -15,8 +15,8 @@ namespace paceline::sim::lockstep {
 // One worker computes wrong gradients.
 struct Garbage {
   std::uint32_t worker = 0;
-  std::uint64_t from = 0;   // Steps of its process before the garbage begins.
-  std::uint64_t steps = 1;  // Number of steps with garbage.
+  std::uint64_t from = 0;   // Steps of its process before the corruption begins.
+  std::uint64_t steps = 1;  // Number of steps with corrupt gradients.
   float value = 1e9F;
   bool is_after_exchange = false;
 };
@@ -60,7 +60,7 @@ struct Program {
   std::uint64_t spike_every = 0;  // Period of the positions that add `spike` to the gradient.
   float spike = 1;
   std::optional<Hang> hang = {};
-  // Pause of one worker's loader before every seventh step. That is no hang.
+  // Pause of one worker's loader before every seventh step. That is not a hang.
   Duration slow_load{};
   bool is_slow_load_busy = false;
   Duration validation{};                // Time that the main script takes after each epoch.

@@ -14,7 +14,7 @@ namespace {
 // Time within which every process makes progress once the faults are over. It covers a link that
 // breaks, a give-up, a silence and a repeated message.
 constexpr Duration kCalm = std::chrono::seconds(90);
-constexpr double kGarbage = 1e7;  // A bad worker's push with a larger norm is garbage.
+constexpr double kGarbage = 1e7;  // A bad worker's push with a larger norm is corrupt.
 
 std::shared_ptr<const CheckedCode> code_of(const protocol::Coding& coding) {
   return coding.spec.empty() ? nullptr : std::make_shared<const CheckedCode>(coding);
@@ -338,7 +338,7 @@ std::string Audit::check_end(const core::ps::Coordinator& coordinator,
                              const SimResult& result) const {
   for (const core::Alert& alert : coordinator.stats().alerts) {
     const bool is_true = scenario_.bad_worker && alert.worker == scenario_.bad_worker->worker;
-    // Once garbage has ruined the model, healthy workers compute outliers too.
+    // Once corrupt gradients have ruined the model, healthy workers compute outliers too.
     if (alert.kind == core::AlertKind::Outlier && !is_true && !is_ruined_) {
       return cat("invariant 12: a false alarm: ", alert.text);
     }

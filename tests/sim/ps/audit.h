@@ -32,7 +32,7 @@ struct TestProcess : Process {
 };
 
 // The Audit watches a checked run. It feeds the checkers, checks that the run makes progress
-// (promise 5), and hashes all events. A method that returns text returns the broken promise, or
+// (invariant 5), and hashes all events. A method that returns text returns the broken invariant, or
 // nothing. The oracle follows only one history, so it stops checking when a run of two hosts forks.
 class Audit {
  public:
@@ -101,7 +101,7 @@ class Audit {
   Time progressed_{};  // Time of the coordinator's last decision.
   std::set<PushId> garbage_;
   bool has_history_ = false;
-  bool is_ruined_ = false;  // Garbage got in when the guard could not know it.
+  bool is_ruined_ = false;  // A corrupt gradient got in when the guard could not know it.
 };
 
 }  // namespace paceline::sim

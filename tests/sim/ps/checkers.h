@@ -18,9 +18,9 @@
 #include "tests/sim/ps/view_checker.h"
 #include "tests/sim/scenario.h"
 
-// The checkers recompute a run's promises (ARCHITECTURE.md) from its messages, decisions and
-// parameters. A checker shares no code with what it checks. Each method returns the broken promise,
-// or an empty string.
+// The checkers recompute a run's invariants (ARCHITECTURE.md) from its messages, decisions and
+// parameters. A checker shares no code with what it checks. Each method returns the broken
+// invariant, or an empty string.
 namespace paceline::sim {
 
 // A run makes a new gradient code when it has lost too many workers, or has got further ones.
@@ -32,7 +32,7 @@ struct CheckedCode {
   std::vector<WorkerId> ranks;  // The worker in each slot of the code. If empty, rank i has slot i.
 };
 
-// Checks promise 1: the policy releases workers and applies pushes as its definition says.
+// Checks invariant 1: the policy releases workers and applies pushes as its definition says.
 class SyncChecker {
  public:
   // `code` is null in a run without a gradient code.
@@ -82,7 +82,7 @@ class SyncChecker {
   std::uint64_t superstep_ = 0;
 };
 
-// This oracle checks promises 2, 4, 6 and 7. It carries out the coordinator's decisions with its
+// This oracle checks invariants 2, 4, 6 and 7. It carries out the coordinator's decisions with its
 // own arithmetic, and it tracks every sample.
 class UpdateChecker {
  public:

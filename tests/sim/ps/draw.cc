@@ -8,7 +8,7 @@
 #include "paceline/base/text.h"
 #include "tests/sim/scenario.h"
 
-// This file draws scenarios from a seed. The roles promise to survive most of the drawn faults. The
+// This file draws scenarios from a seed. The roles must survive most of the drawn faults. The
 // other faults, such as a server that dies, may end the run. The run must then give a reason.
 namespace paceline::sim {
 namespace {

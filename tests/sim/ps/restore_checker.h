@@ -11,7 +11,7 @@
 
 namespace paceline::sim {
 
-// This checks promise 3 on several hosts: no living trusted host has a newer model than the one
+// This checks invariant 3 on several hosts: no living trusted host has a newer model than the one
 // with which new servers go on. It compares the weights of workers and disks, and the optimizer
 // state of disks. It learns a worker's weights from the steps that the worker computes.
 //
@@ -28,7 +28,7 @@ class RestoreChecker {
   void see_compute(Pid pid, const core::Compute& compute);
   void see_end(Pid pid);
   void see_coordinator(Site leader, bool has_new_servers);
-  // Call it after each step of that coordinator. Returns the broken promise, or nothing.
+  // Call it after each step of that coordinator. Returns the broken invariant, or nothing.
   std::string see(const core::RunStats& stats);
 
  private:

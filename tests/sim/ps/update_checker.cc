@@ -543,7 +543,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
              ", share ", share);
 }
 
-// Late gradients cool down before the run or an epoch ends. The ramp covers at most 5 % of it.
+// Stale gradients cool down before the run or an epoch ends. The ramp covers at most 5% of it.
 bool UpdateChecker::has_rate(const protocol::Update& update, double usual) const {
   const auto rate = static_cast<double>(update.lr);
   if (!update.backdating || update.backdating->behind == 0) return is_near(rate, usual);
@@ -599,7 +599,7 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
   return {};
 }
 
-// For promise 7, this recomputes the plain mean over the superstep's samples.
+// For invariant 7, this recomputes the plain mean over the superstep's samples.
 std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector<float>& mean) {
   const Step& step = steps_.at(update.pushes.front());
   const std::vector<float> parameters = views_.to_view(step.version, versions_.at(step.version));
@@ -626,7 +626,7 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
     for (const double value : sum) mean.push_back(static_cast<float>(value));
     return {};
   }
-  if (code_->linear->is_approximate()) return {};  // Such a code does not promise the plain mean.
+  if (code_->linear->is_approximate()) return {};  // Such a code does not guarantee the plain mean.
   double error = 0;
   for (std::size_t i = 0; i < sum.size(); ++i) {
     error = std::max(error, std::abs(sum[i] - static_cast<double>(mean[i])));
@@ -712,7 +712,7 @@ std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t
   return {};
 }
 
-// Checks promise 7 for sketches: the server's parameters must be close to the result of the plain
+// Checks invariant 7 for sketches: the server's parameters must be close to the result of the plain
 // sum. The checker then continues from the server's parameters.
 std::string UpdateChecker::adopt(const core::ps::Server& server, std::uint32_t index,
                                  Moment& moment) {

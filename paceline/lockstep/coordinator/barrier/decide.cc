@@ -12,7 +12,7 @@ using Next = BarrierAction::Kind;
 
 // Decides which replica survives. A later field counts only if all earlier ones are equal.
 struct ReplicaRank {
-  bool is_usable = false;     // Its weights are not garbage.
+  bool is_usable = false;     // Its weights are not corrupt.
   std::uint64_t trained = 0;  // positions
   bool is_sound = false;      // It has neither drifted, nor has its script changed it.
   // Higher for a replica with fewer steps. Of two replicas that have trained the same positions,

@@ -74,7 +74,7 @@ struct BarrierAction {
     Recall,      // The run needs these stragglers.
     FetchSpare,  // The coordinator fetches the spare that this worker keeps.
     AwaitDisk,   // The agent fetches another machine's checkpoint, or gives up on it.
-    Restart,     // No replica is left, so these scripts begin anew.
+    Restart,     // No replica is left, so these scripts restart.
     Revive,      // No worker that can train has the best replica, so this one gets it.
     ServeMain,   // The main script is at a sync point. If it is named, it gets the best replica.
     EndEpoch,    // The worker may give a snapshot first.
@@ -127,7 +127,7 @@ bool is_result(const Roster& roster, const protocol::Position& position);
 // These two need the view's best replica.
 std::optional<Loop> find_loop(const BarrierView& view);
 bool is_epoch_over(const BarrierView& view);
-// Returns the idle workers that sit out, and are in an earlier epoch than the run.
+// Returns the idle workers that have no part, and are in an earlier epoch than the run.
 EpochEnds skipped_epochs(const Roster& roster, const Plan& plan, std::uint64_t epoch);
 
 }  // namespace paceline::core::lockstep

@@ -11,7 +11,7 @@ namespace paceline::core::lockstep {
 // step that it names in Report::sync_step. This class tells the barrier what the main script needs
 // there, such as more time or a copy of the run's replica (ADR 23).
 //
-// Invariants: (1) the main script has the run's replica at each sync point, even if it sits out;
+// Invariants: (1) the main script has the run's replica at each sync point, even if it is idle;
 // (2) no step after a sync point begins until the main script asks for one; (3) if the run passes
 // a sync point without a main script, a finding says so.
 class SyncPoints {

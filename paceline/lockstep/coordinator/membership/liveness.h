@@ -58,7 +58,8 @@ class Liveness {
  private:
   static constexpr std::uint32_t kMaxViolations = 3;
 
-  // A long stall of a machine breaks its links. That is no failure if the same process comes back.
+  // A long stall of a machine breaks its links. That is not a failure if the same process comes
+  // back.
   struct Absence {
     Failure failure;
     std::uint64_t process_id = 0;

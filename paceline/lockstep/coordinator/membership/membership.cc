@@ -18,7 +18,7 @@ void Membership::enroll(WorkerId worker, const protocol::Enroll& script) {
 
 void Membership::remove(WorkerId id, std::optional<Failure> failure) {
   const Member& member = roster_.at(id);
-  // The summary names the workers that sat out until the end.
+  // The summary names the workers that were idle until the end.
   const bool has_stayed = !failure && member.has_ended() && member.report->is_sound;
   if (!has_stayed || run_.stats_of(id).state != Metrics::State::SitsOut)
     run_.metrics.set_state(id, Metrics::State::Out);
@@ -69,8 +69,8 @@ void Membership::invalidate_replica(WorkerId worker, Health found) {
   replication_.transfers.distrust(worker);
 }
 
-// A suspect sits out while others compute its samples. The main script must run to its end, so a
-// main worker that is banned sits out for good.
+// A suspect is idle while others compute its samples. The main script must run to its end, so a
+// main worker that is banned is idle for good.
 std::vector<WorkerId> Membership::follow_guard() {
   std::vector<WorkerId> banned;
   for (const WorkerId worker : roster_.present()) {

@@ -18,18 +18,18 @@ inline constexpr std::uint64_t kAfterTraining = std::uint64_t{1} << 63U;
 enum class Health : std::uint8_t {
   Sound,
   Drifted,   // They differ from those of the others, whatever their id says.
-  Corrupt,   // They are garbage, or lack a step that they claim.
+  Corrupt,   // They are corrupt, or lack a step that they claim.
   Diverged,  // They are not finite, so they count as no replica.
 };
 
 enum class MemberState : std::uint8_t {
-  Current,    // It trains, or sits out.
+  Current,    // It trains, or is idle.
   Late,       // It is a straggler, and nobody waits for it.
   Recalled,   // The run needs it, and waits for its report.
   Back,       // The next barrier decides how it catches up.
   Follows,    // It catches up while the others train.
   NeedsCopy,  // It could not follow, so a barrier gives it a copy.
-  Joins,      // It gets the base of merges while the others train. It is no straggler.
+  Joins,      // It gets the base of merges while the others train. It is not a straggler.
 };
 
 // roster.cc has the table of transitions.
@@ -87,7 +87,7 @@ class Roster {
 
   bool is_remote(WorkerId worker) const { return !machines_.is_local(worker); }
   WorkerId main() const { return machines_.main(); }  // Its script prints, validates and saves.
-  const Member* find(WorkerId worker) const;          // Null if the worker is no member.
+  const Member* find(WorkerId worker) const;          // Null if the worker is not a member.
   const Member& at(WorkerId member) const;
   const std::map<WorkerId, Member>& all() const { return members_; }
   std::vector<WorkerId> present() const;

@@ -88,8 +88,8 @@ class Stragglers {
   const Replication& replication_;
   std::optional<Timer> timer_;
   Time wakes_{};
-  Duration jitter_;     // Delay that is no sign of a stall.
-  Expiry expiry_;       // When `jitter_` falls back to its least value.
+  Duration jitter_;     // Delay that is not a sign of a stall.
+  Expiry expiry_;       // When `jitter_` falls back to its minimum.
   double caution_ = 1;  // Share of the price for which the run waits.
   std::map<WorkerId, Record> records_;
 };

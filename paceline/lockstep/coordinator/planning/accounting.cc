@@ -48,7 +48,7 @@ void Accounting::record(const ClosedRound& closed) {
   const bool is_usual = !is_alone && !closed.is_audit && !job_.planner_input.backends.is_forming;
   const bool was_usual = std::exchange(was_usual_, is_usual);
   const bool tests_plan = was_usual && is_usual && !is_new;
-  // After a restart or a change of the main script, its stopwatch begins anew, so this interval
+  // After a restart or a change of the main script, its stopwatch is reset, so this interval
   // cannot be measured.
   if (job_.budget.is_waived() || now.main != before.main || now.own < before.own / 2) return;
   const sync::StepTime time = main_time_.value_or(sync::StepTime{});
@@ -88,7 +88,7 @@ double Accounting::entry_seconds(const Plan& plan, std::span<const Candidate> ca
     if (!main_time_) worker.time.reset();  // The credit lacks its steps, so only seconds count.
     if (!returns) snapshot = to_seconds(replication_.snapshots.cost());
   }
-  // A main worker that sits out needs a transfer after each epoch. Only the epochs that will surely
+  // A main worker that is idle needs a transfer after each epoch. Only the epochs that will surely
   // come count here. The guessed ones grow with the run, so the credit would never cover them.
   PlannerInput planner_input = job_.planner_input;
   if (job_.script.last_step == 0) planner_input.steps_left = real(job_.script.epoch_steps);

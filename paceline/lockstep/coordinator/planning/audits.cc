@@ -109,7 +109,8 @@ std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
   if (decision.next == Enlarge) attempt_->enlarge();
   if (decision.next < Retry) return {};
   if (decision.next == End) {
-    // A background audit has compared no two workers, so exact steps need an audit of their own.
+    // A background audit has compared no two workers, so synchronous steps need an audit of their
+    // own.
     schedule_.require(is_background());
     const Time now = run_.out.now();
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,

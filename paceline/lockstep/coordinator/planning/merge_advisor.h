@@ -8,8 +8,8 @@
 
 namespace paceline::core::lockstep {
 
-// Tells the user what --merge would gain if the links are too slow for exact steps. Merges change
-// the result, so the run never begins them by itself.
+// Tells the user what --merge would gain if the links are too slow for synchronous steps. Merges
+// change the result, so the run never begins them by itself.
 class MergeAdvisor {
  public:
   MergeAdvisor(const RunState& run, const Job& job) : run_(run), job_(job) {}

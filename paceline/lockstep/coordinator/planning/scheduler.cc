@@ -148,7 +148,7 @@ void Scheduler::calibrate_newcomers() {
     if (plan_.shares.contains(worker) || !member.is_available() || !member.is_idle()) continue;
     if (member.catches_up() || !dry_runs_.needs_calibration(worker)) continue;
     if (dry_runs_.is_busy(worker, rounds_.next_step()) || audits_.is_background()) continue;
-    members_.rejoin(worker);  // A newcomer that was too slow for its audit is no straggler.
+    members_.rejoin(worker);  // A newcomer that was too slow for its audit is not a straggler.
     dry_runs_.calibrate(worker);
   }
 }
@@ -532,7 +532,7 @@ void Scheduler::inform_user(std::span<const Candidate> candidates) {
   if (knows_all) run_.findings.take_if_any(merge_advisor_.review(candidates));
 }
 
-// Says whether workers sit out only because the batch cannot be divided. If a step depends on its
+// Says whether workers are idle only because the batch cannot be divided. If a step depends on its
 // worker or on its loop's position, no other way helps, and the audit has said what to change.
 bool Scheduler::needs_another_way(std::span<const Candidate> candidates) const {
   return candidates.size() > 1 && planner_input_.is_indivisible() &&

@@ -121,7 +121,7 @@ class Scheduler {
   Time chosen_at_{};
   struct {
     Plan plan;
-    std::size_t among = 0;  // Most candidates so far.
+    std::size_t among = 0;  // Maximum number of candidates so far.
     std::string backend;
     bool needs_another_way = false;
     std::optional<Refusal> refusal;

@@ -7,7 +7,7 @@
 
 namespace paceline::core::lockstep {
 
-// A worker that joins late or sits out makes other iterations than the script alone. That matters
+// A worker that joins late or is idle makes other iterations than the script alone. That matters
 // only if the script's loop counts its iterations, and most loops do not. So such a worker makes
 // the verdict `unchecked` until a later audit finds that it computes what the main worker computes.
 // From then on the verdict is `similar`, and names the skipped steps.

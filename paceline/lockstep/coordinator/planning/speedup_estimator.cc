@@ -9,7 +9,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kAboutAsFast = 0.8;  // Least relative speed at which the main worker is fastest.
+constexpr double kAboutAsFast = 0.8;  // Minimum relative speed at which the main worker is fastest.
 
 double reported_seconds(std::uint64_t nanoseconds) { return to_seconds(duration_of(nanoseconds)); }
 
@@ -68,7 +68,7 @@ void SpeedupEstimator::update(const PlannerInput& planner_input, std::span<const
   } else if (trainers > 1) {
     const Script& script =
         scripts_[closed.parts.contains(fastest_) ? fastest_ : closed.parts.begin()->first];
-    const double hidden = merges(closed.mode) ? script.round : 0;  // A merge travels meanwhile.
+    const double hidden = merges(closed.mode) ? script.round : 0;  // A merge overlaps the round.
     exchange_ += script.overhead + std::max(0.0, closed.exchange_seconds.value_or(0) - hidden);
   }
   extra_cost_ += closed.extra_cost;

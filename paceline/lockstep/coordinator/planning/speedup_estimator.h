@@ -24,7 +24,7 @@ class SpeedupEstimator {
   void begin(Time now);  // This coordinator assigns its first round.
   void take(WorkerId worker, WorkerId main, const std::optional<protocol::Report>& before,
             const protocol::Report& report, Time now);
-  // `workers` include those that are late or sit out. Speeds in untypical rounds count only for
+  // `workers` include those that are late or idle. Speeds in untypical rounds count only for
   // now.
   void update(const PlannerInput& planner_input, std::span<const Candidate> workers,
               const ClosedRound& closed);

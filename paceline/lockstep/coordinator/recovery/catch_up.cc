@@ -10,7 +10,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr std::size_t kReplayWindow = 3;  // Most rounds on their way to a follower.
+constexpr std::size_t kReplayWindow = 3;  // Maximum number of rounds on their way to a follower.
 constexpr double kFixedCopySeconds = 0.01;
 constexpr double kShortPause = 0.03;    // Seconds that are not worth a second barrier.
 constexpr double kSlowestReplay = 0.8;  // relative to a step of the run
@@ -48,7 +48,7 @@ double Replayer::copy_seconds(WorkerId worker) const {
                           kReplicaOverModel * job_.planner_input.float32_bytes);
 }
 
-// A replayed step runs the loop's body on the smallest possible part. The next mean travels
+// A replayed step runs the loop's body on the smallest possible part. The next mean is sent
 // meanwhile, so the slower of the two sets the time.
 double Replayer::replay_seconds(WorkerId worker) const {
   const sync::StepTime time = run_.step_times.of(worker).value_or(sync::StepTime{});

@@ -11,10 +11,10 @@
 
 namespace paceline::core::lockstep {
 
-// Brings a straggler up to date after exact steps, while the others train. Such a worker is called
-// a follower. For example, it has stalled in step 10, and is back at step 14. It gets the mean
-// gradients from step 10 on out of the journal, and applies them with its own optimizer. That is
-// faster than training, so it gains on the others. When it is near, a barrier waits for its last
+// Brings a straggler up to date after synchronous steps, while the others train. Such a worker is
+// called a follower. For example, it has stalled in step 10, and is back at step 14. It gets the
+// mean gradients from step 10 on out of the journal, and applies them with its own optimizer. That
+// is faster than training, so it gains on the others. When it is near, a barrier waits for its last
 // steps. If a copy of the state is cheaper, it first loads one, and replays only the steps since.
 //
 // Invariants: (1) a worker for which this fails gets a copy at a barrier; (2) a late main worker

@@ -10,7 +10,7 @@ namespace {
 constexpr double kFarMore = 10;
 constexpr double kFarMove = 0.1;  // relative to the weights
 constexpr double kBfloat16Rounding = 1.0 / 256;
-constexpr double kIntervalOverRepair = 50;      // Repairs take 2 % of the time.
+constexpr double kIntervalOverRepair = 50;      // Repairs take 2% of the time.
 constexpr double kUnequalNorms = 1.02;          // Clipping in bfloat16 explains less.
 constexpr std::uint64_t kUnequalSteps = 3;      // One such step may be the fault of a machine.
 constexpr std::uint64_t kStepsToForget = 1000;  // Rare faults must not add up over days.

@@ -21,8 +21,8 @@ struct Drift {
   bool needs_copy(double price, double elapsed) const;
 };
 
-// After an exact step all workers have applied the same gradient to the same weights. This class
-// compares what they report, and finds out who is wrong.
+// After a synchronous step all workers have applied the same gradient to the same weights. This
+// class compares what they report, and finds out who is wrong.
 class DriftCheck {
  public:
   struct Evidence {
@@ -30,7 +30,7 @@ class DriftCheck {
     std::vector<float> sample = {};  // A few weights. Most steps have none.
   };
   struct Comparison {
-    // The worker whose weights are garbage. Of two workers, it is the one that has moved far more.
+    // The worker whose weights are corrupt. Of two workers, it is the one that has moved far more.
     std::optional<WorkerId> corrupt = {};
     std::map<WorkerId, Drift> drift = {};  // Only notable drift.
     // In several steps the scripts have turned the same mean into different gradients.

@@ -13,8 +13,8 @@ constexpr double kMinBitsBesideCopy = 0.05;
 
 }  // namespace
 
-// While a large broadcast travels, a lone worker trains the steps of the next one. As in the live
-// migration of a virtual machine, this repeats only while the backlog shrinks.
+// While a large broadcast is in flight, a lone worker trains the steps of the next one. As in the
+// live migration of a virtual machine, this repeats only while the backlog shrinks.
 bool Joiners::can_join(WorkerId worker, WorkerId source) const {
   if (worker == run_.roster.main()) return false;
   if (log_.leads(log_.base_of(worker), log_.base_of(source))) {

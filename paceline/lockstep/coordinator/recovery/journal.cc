@@ -9,7 +9,7 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kJournalBytes = 256U << 20U;
-// A replica with Adam's state has the size of three gradients, and travels twice: to the
+// A replica with Adam's state has the size of three gradients, and is sent twice: to the
 // coordinator, and on to the worker. So a replay of up to six means never moves more bytes.
 constexpr double kMinJournalVectors = 6;
 constexpr double kMaxJournalVectors = 1024;

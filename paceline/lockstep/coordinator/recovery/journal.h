@@ -20,10 +20,10 @@ inline ReplicaId id_of(const protocol::Position& position) {
   return {position.weights, position.optimizer};
 }
 
-// Keeps the means of the newest exact steps. A straggler that has missed a few steps applies these
-// means, and then has the others' weights and optimizer state. Without the journal, each short
-// stall would cost a state transfer, which with Adam is three times the model, up and down. Only
-// steps for which Replayer::needs_means() holds are kept. Any other step empties the journal.
+// Keeps the means of the newest synchronous steps. A straggler that has missed a few steps applies
+// these means, and then has the others' weights and optimizer state. Without the journal, each
+// short stall would cost a state transfer, which with Adam is three times the model, up and down.
+// Only steps for which Replayer::needs_means() holds are kept. Any other step empties the journal.
 //
 // Invariants: (1) each step leads to the replica of the next one, and the last step to the run's;
 // (2) the means take at most 256 MiB, or six vectors if that is more.

@@ -9,7 +9,7 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5 % of the time.
+constexpr int kIntervalOverCheck = 20;  // Checks for divergence take at most 5% of the time.
 
 }  // namespace
 

@@ -37,7 +37,7 @@ class StateTransfers {
   // more than `trained` positions.
   std::optional<WorkerId> find_spare(std::uint64_t trained) const;
 
-  // The worker is to load the replica, which counts as this round. The weights do not travel if
+  // The worker is to load the replica, which counts as this round. The weights are not sent if
   // they are its base.
   void send(WorkerId worker, Replica replica, bool needs_optimizer, std::uint64_t round);
   void take(WorkerId worker, const protocol::ChunksTaken& taken);

@@ -147,7 +147,7 @@ void AllReduce::take(WorkerId worker, const protocol::Unreachable& unreachable) 
   });
 }
 
-// Nobody knows which aggregator holds an attempt up. The workers dial them anew after the pause,
+// Nobody knows which aggregator holds an attempt up. The workers dial them again after the pause,
 // and then name those that do not answer.
 void AllReduce::tick() {
   groups_.tick();

@@ -99,7 +99,7 @@ void Groups::take(WorkerId worker, const protocol::GroupBusy& busy) {
 
 void Groups::tick() {
   if (!is_forming() || run_.out.now() - forming_.since <= kLongestForming) return;
-  // A script that validates or stalls is no fault of the backend.
+  // A script that validates or stalls is not a fault of the backend.
   if (!forming_.absent.empty()) return end(group_.id);
   fail(cat("the group has not formed within ", seconds_text(kLongestForming)));
 }

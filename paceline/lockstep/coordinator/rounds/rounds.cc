@@ -151,7 +151,7 @@ void Rounds::drop_skipper(WorkerId worker, Round& round) {
 
 // ---- reports ----
 
-// While a merge travels, a replica lacks samples that the others have trained.
+// While a merge is in flight, a replica lacks samples that the others have trained.
 void Rounds::count_backlog(const protocol::Position& position) {
   if (!traits_.has_unsent_steps) run_.progress.count_backlog(position);
 }

@@ -120,7 +120,7 @@ protocol::Range SampleAssigner::backlog_front() const {
   return {first.begin, std::min(first.count, units_ - first.begin % units_)};
 }
 
-// No part crosses the end of a window, and no rest is smaller than the least part.
+// No part crosses the end of a window, and no rest is smaller than the minimum part.
 void SampleAssigner::add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t max_count) {
   while (!backlog_.empty() && max_count > 0) {
     const protocol::Range first = backlog_front();

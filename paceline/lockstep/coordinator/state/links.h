@@ -15,7 +15,7 @@ namespace paceline::core::lockstep {
 // counts at once, and a slower one only after a second measurement.
 //
 // Invariants: (1) a link is unknown until its first measurement ends; (2) one measurement can make
-// a known link faster, but not slower; (3) confirmed links are probed for 3 % of the time at most.
+// a known link faster, but not slower; (3) confirmed links are probed for 3% of the time at most.
 class Links {
  public:
   Links(Outbox& out, BufferPool& pool) : out_(out), pool_(pool) {}

@@ -27,7 +27,7 @@ TEST(Links, ProbeOneLinkAtATimeButLetNoWorkerWaitForLong) {
 }
 
 TEST(Links, MeasureASlowLinkSoonDespiteItsBurstAndKeepItsQueueShort) {
-  // The bytes a second, and the probe in which the worker stalls.
+  // The bytes per second, and the probe in which the worker stalls.
   for (auto [rate, stall] : {std::pair(9e3, 0), {125e3, 0}, {12e6, 0}, {1.3e6, 3}, {12e6, 5}}) {
     Outputs outputs;
     Outbox out;

@@ -6,9 +6,9 @@
 
 namespace paceline::core::lockstep {
 
-// Records what the run has done, for the page, the summary and the next coordinator. The other
-// parts name an event, and this class knows which numbers it changes. If each part wrote those
-// numbers itself, each would need the right to change the run.
+// Records what the run has done, for the dashboard, the summary and the next coordinator. The other
+// parts name an event, and this class knows which metrics it changes. If each part wrote those
+// metrics itself, each would need the right to change the run.
 class Metrics {
  public:
   using State = WorkerStats::State;

@@ -118,8 +118,8 @@ void StepTimes::observe_epoch_end(WorkerId member, double seconds) {
   record.between_epochs += (seconds - record.between_epochs) / ++record.epoch_ends;
 }
 
-// The measured time is too long after a stall, or if the worker has sat out and got a dummy batch.
-// So it counts only up to the main script's time at this worker's speed.
+// The measured time is too long after a stall, or if the worker has been idle and got a dummy
+// batch. So it counts only up to the main script's time at this worker's speed.
 double StepTimes::delay_between_epochs(WorkerId member, WorkerId main, std::uint64_t units) const {
   const std::optional<sync::StepTime> own = of(member);
   const std::optional<sync::StepTime> mains = of(main);
@@ -167,7 +167,7 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
              first && candidate.time && trial.steps > 1 && record.resizes.sizes().size() == 1) {
     // Parts of one size do not show how much of a step's time is fixed. So borrow the fixed time of
     // the first worker, which has also had whole batches. Never guess more, because a large fixed
-    // time could make this worker sit out.
+    // time could leave this worker idle.
     const double seconds = candidate.time->of(units);
     const double fixed = first->fixed * std::min(1.0, seconds / first->of(units));
     candidate.time = {fixed, (seconds - fixed) / static_cast<double>(units)};

@@ -10,8 +10,8 @@
 
 namespace paceline::core::lockstep {
 
-// Measures the steps of each worker, from which the planner derives the shares. A worker that sits
-// out makes no steps, so one bad measurement would keep it out for good. It therefore gets another
+// Measures the steps of each worker, from which the planner derives the shares. A worker that is
+// idle makes no steps, so one bad measurement would keep it out for good. It therefore gets another
 // trial after a pause, which grows with the cost of that trial.
 class StepTimes {
  public:
@@ -74,7 +74,7 @@ class StepTimes {
     double epoch_ends = 0;         // Number of observed ends of epochs.
     double between_epochs = 0;     // Mean seconds between two epochs.
     std::optional<Time> out_since;
-    std::uint32_t failed_trials = 0;  // Consecutive trials after which it sat out.
+    std::uint32_t failed_trials = 0;  // Consecutive trials after which it was idle.
   };
 
   std::map<WorkerId, Record> records_;

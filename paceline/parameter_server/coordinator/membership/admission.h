@@ -48,7 +48,7 @@ class Admission {
   // If the servers lack the first parameters, this names a worker to them, and asks that worker.
   void welcome_initialiser();
 
-  void readmit_all(const std::string& why);  // All workers join anew.
+  void readmit_all(const std::string& why);  // All workers join again.
   void refuse(NodeId node, const std::string& why);
 
  private:

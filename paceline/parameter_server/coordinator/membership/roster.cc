@@ -91,7 +91,7 @@ void Roster::connected(NodeId node, Time now) {
     servers_[node.index].is_foreign = options_.history.term > 0;
     servers_[node.index].since = now;
   }
-  // A server of another generation may link again and again. That is no sign of life.
+  // A server of another generation may link again and again. That is not a sign of life.
   if (node.role != Role::Server || !servers_[node.index].is_foreign) heard(node, now);
   if (node.role == Role::Server) servers_[node.index].has_spoken = false;
 }

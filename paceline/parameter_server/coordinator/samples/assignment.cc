@@ -136,7 +136,7 @@ class PartsOnDemand : public EqualParts {
     return reads_ahead * usual_size();
   }
 
-  // Each worker gets its first part of an epoch, so that its speed is measured anew.
+  // Each worker gets its first part of an epoch, so that its speed is measured again.
   bool has_more_for(WorkerId worker) const override {
     const Batch free = ledger_.peek(worker, has_others());
     const auto last = epoch_ends_.find(worker);
@@ -188,8 +188,8 @@ class PartsOnDemand : public EqualParts {
 // own, with the learning rate and the clipping of its step. That also holds at a barrier.
 //
 // With n workers, a gradient comes n - 1 updates late on average. If each update were a whole step,
-// four workers could diverge at a rate that suits one machine. So an update is min(1, 2/n) of a
-// step, and the mean gradient is less than two steps late (docs/explanation/learning.md).
+// four workers could diverge at a learning rate that suits one machine. So an update is min(1, 2/n)
+// of a step, and the mean gradient is less than two steps late (docs/explanation/learning.md).
 class StepsOnDemand final : public PartsOnDemand {
  public:
   using PartsOnDemand::PartsOnDemand;
@@ -226,9 +226,9 @@ class StepsOnDemand final : public PartsOnDemand {
   }
 
  private:
-  // Returns the 2 of the rule. At a high rate, late gradients make SGD oscillate, and then they
-  // grow. So SGD's gradient is clipped at 1.5 times the usual norm. Adam's steps do not grow with
-  // the gradient.
+  // Returns the 2 of the rule. At a high learning rate, stale gradients make SGD oscillate, and
+  // then they grow. So SGD's gradient is clipped at 1.5 times the usual norm. Adam's steps do not
+  // grow with the gradient.
   double superstep_steps(double norm) const {
     const bool is_sgd = roster_.optimizer_configs().front().name == "sgd";
     return is_sgd && norms_ > 0 && norm > 0 ? 2 * std::min(1.5 * usual_norm_ / norm, 1.0) : 2;
@@ -239,13 +239,13 @@ class StepsOnDemand final : public PartsOnDemand {
   }
 
   std::deque<PendingPush> held_;  // Empty between two decisions.
-  double usual_norm_ = 0;         // Moving average. A new coordinator begins it anew.
+  double usual_norm_ = 0;         // Moving average. A new coordinator resets it.
   double norms_ = 0;              // Pushes in that average.
 };
 
 // BSP makes the steps of one machine only if each update has exactly one batch. But its barrier
-// may come before that, when a worker leaves, fails or sends garbage. The other pushes then wait
-// here, and the next superstep computes the missing parts from the same parameters.
+// may come before that, when a worker leaves, fails or sends corrupt gradients. The other pushes
+// then wait here, and the next superstep computes the missing parts from the same parameters.
 class OneBatchAtATime final : public EqualParts {
  public:
   using EqualParts::EqualParts;

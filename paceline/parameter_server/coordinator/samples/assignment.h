@@ -54,7 +54,7 @@ class Assignment {
  public:
   virtual ~Assignment() = default;
 
-  virtual std::uint64_t step_size() const = 0;  // Most samples in a worker's step.
+  virtual std::uint64_t step_size() const = 0;  // Maximum number of samples in a worker's step.
   // Samples to lease in advance, for a worker with this protocol::Join::reads_ahead.
   virtual std::uint64_t ahead(std::uint64_t reads_ahead) const { return reads_ahead; }
   virtual bool has_more_for(WorkerId worker) const = 0;

@@ -37,7 +37,7 @@ struct Epochs {
 };
 
 // The ledger knows whether each sample of the run's stream is free, leased, applied or skipped
-// (promise 6).
+// (invariant 6).
 //
 // Invariants:
 //   (1) a sample is in one lease at most, and ends applied or skipped, once;

@@ -75,7 +75,7 @@ TEST(Ledger, AStreamMayBeginInsideAnEpoch) {
   EXPECT_EQ(resumed.samples(), 13U);
 }
 
-// Promise 6, in any order: every sample is applied once.
+// Invariant 6, in any order: every sample is applied once.
 TEST(Ledger, AppliesEverySampleOnce) {
   constexpr std::uint64_t kSamples = 20'000;
   Ledger ledger(kSamples);

@@ -10,7 +10,7 @@
 namespace paceline::core::ps::coded {
 
 // Unlike a code word (code_word.h), this push encodes sketches of the layers' gradients: the
-// servers rebuild a layer of low rank from few numbers. If a layer's rank was too high, a server
+// servers rebuild a layer of low rank from few floats. If a layer's rank was too high, a server
 // asks the workers for that layer itself. It tells the coordinator of the last pushes only when it
 // has the sum. So the superstep stays open meanwhile, and a worker that comes back can answer too.
 //

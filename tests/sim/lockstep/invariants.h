@@ -10,14 +10,14 @@
 
 namespace paceline::sim::lockstep {
 
-// Checks the promises of checked_run.h that span a whole run, also across a resume. A method that
-// returns text returns the broken promise, or nothing.
+// Checks the invariants of checked_run.h that span a whole run, also across a resume. A method that
+// returns text returns the broken invariant, or nothing.
 //
 // An exemption depends only on typed facts: the Setup, what the simulator has done to the run, and
 // the StopCause. It never depends on the text of a message. Its reason stands beside it.
-class Promises {
+class Invariants {
  public:
-  explicit Promises(const Setup& setup);  // The setup outlives this object.
+  explicit Invariants(const Setup& setup);  // The setup outlives this object.
 
   Judge& judge() { return judge_; }
   std::string see(const protocol::Assign& assign);
@@ -44,7 +44,7 @@ class Promises {
   bool excuses_lost_training(const Outcome& outcome) const;
   bool excuses_failure(core::StopCause cause, std::uint64_t saved_positions) const;
 
-  // The guard drops garbage, and may take a large spike for garbage.
+  // The guard drops corrupt gradients, and may take a large spike for one.
   bool may_drop_pushes() const { return setup_.program.garbage || setup_.program.spike > 100; }
   bool must_be_exact() const;
   bool loses_nobody() const;

@@ -1,4 +1,4 @@
-#include "tests/sim/lockstep/promises.h"
+#include "tests/sim/lockstep/invariants.h"
 
 #include <algorithm>
 
@@ -23,14 +23,14 @@ bool loses_all_workers(const TestScenario& cluster) {
 
 }  // namespace
 
-Promises::Promises(const Setup& setup)
+Invariants::Invariants(const Setup& setup)
     : setup_(setup),
       judge_(setup.program, may_drop_pushes() || has_faults()),
       may_fail_(setup.cluster.may_fail) {}
 
-bool Promises::has_faults() const { return !setup_.cluster.faults.empty() || !loses_nobody(); }
+bool Invariants::has_faults() const { return !setup_.cluster.faults.empty() || !loses_nobody(); }
 
-bool Promises::loses_nobody() const {
+bool Invariants::loses_nobody() const {
   const TestScenario& cluster = setup_.cluster;
   return !setup_.program.hang && cluster.cuts.empty() && cluster.host_cuts.empty() &&
          cluster.host_faults.empty() && std::ranges::all_of(cluster.faults, [](const Fault& fault) {
@@ -38,7 +38,7 @@ bool Promises::loses_nobody() const {
          });
 }
 
-std::string Promises::see(const protocol::Assign& assign) {
+std::string Invariants::see(const protocol::Assign& assign) {
   judge_.see(assign);
   is_lossy_ |= core::lockstep::merges(assign.mode);
   const bool wants_merges = setup_.run.merges;
@@ -53,18 +53,18 @@ std::string Promises::see(const protocol::Assign& assign) {
 }
 
 // A second exchange follows an update, and a skipped step is over before the others know of it.
-bool Promises::must_be_exact() const {
+bool Invariants::must_be_exact() const {
   return !is_lossy_ && setup_.program.exchanges == 1 && !setup_.program.skips_alone;
 }
 
-std::string Promises::see_step(const protocol::Position& position) {
+std::string Invariants::see_step(const protocol::Position& position) {
   max_trained_ = std::max(max_trained_, core::lockstep::count_of(position.trained));
   if (position.is_exact || !must_be_exact()) return {};
   return cat("invariant 14: a replica is not exact at step ", position.step);
 }
 
 // After a fault the run may go back and train an epoch again.
-std::string Promises::see_epoch(std::uint64_t epoch, const Model& model) {
+std::string Invariants::see_epoch(std::uint64_t epoch, const Model& model) {
   if (has_faults()) return {};
   if (Judge::is_garbage(model.values))
     return "invariant 12: a script ends an epoch with corrupt weights";
@@ -72,8 +72,8 @@ std::string Promises::see_epoch(std::uint64_t epoch, const Model& model) {
   return cat("invariant 13: two scripts end epoch ", epoch, " with other weights");
 }
 
-std::string Promises::see_save(const core::Save& save, std::uint64_t id,
-                               protocol::Position& position) {
+std::string Invariants::see_save(const core::Save& save, std::uint64_t id,
+                                 protocol::Position& position) {
   const Program& program = setup_.program;
   const auto replica = core::lockstep::from_checkpoint(
       save.checkpoint,
@@ -90,9 +90,9 @@ std::string Promises::see_save(const core::Save& save, std::uint64_t id,
              : "";
 }
 
-std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) const {
+std::string Invariants::check_end(const Outcome& outcome, core::StopCause cause) const {
   if (std::string wrong = check_alerts(outcome); !wrong.empty()) return wrong;
-  // A step that has lost a part as garbage is a true difference.
+  // A step that has lost a corrupt part is a true difference.
   if (outcome.saved && must_be_exact() && !setup_.program.garbage &&
       !outcome.stats.lockstep->differences.empty())
     return "invariant 14: the run does not call itself exact";
@@ -102,12 +102,12 @@ std::string Promises::check_end(const Outcome& outcome, core::StopCause cause) c
     return cat("invariant 10: the run saves ", trained, " of ", max_trained_, " trained positions");
   const auto exit_code = static_cast<ExitCode>(outcome.exit_code);
   if (exit_code == ExitCode::Ok) return check_complete(outcome);
-  if (exit_code == ExitCode::Interrupted) return {};  // Ctrl+C is no failure.
+  if (exit_code == ExitCode::Interrupted) return {};  // Ctrl+C is not a failure.
   return excuses_failure(cause, trained) ? "" : cat("invariant 5: the run fails: ", outcome.why);
 }
 
 // A worker that skips a step alone really drifts away from the others, so the run may say so.
-std::string Promises::check_alerts(const Outcome& outcome) const {
+std::string Invariants::check_alerts(const Outcome& outcome) const {
   const Program& program = setup_.program;
   for (const core::Alert& alert : outcome.stats.alerts) {
     const bool is_guilty = program.garbage && program.garbage->worker == alert.worker.value;
@@ -122,7 +122,7 @@ std::string Promises::check_alerts(const Outcome& outcome) const {
   return {};
 }
 
-std::string Promises::check_complete(const Outcome& outcome) const {
+std::string Invariants::check_complete(const Outcome& outcome) const {
   const Program& program = setup_.program;
   // Such a script may have counted steps that are lost.
   if (ends_without_notice() && outcome.saved && !loses_nothing()) return {};
@@ -140,12 +140,12 @@ std::string Promises::check_complete(const Outcome& outcome) const {
 // ---- exemptions ----
 
 // The run cannot foresee the end of such a script, so nobody trains the backlog.
-bool Promises::ends_without_notice() const {
+bool Invariants::ends_without_notice() const {
   const Program& program = setup_.program;
   return program.breaks_after > 0 || (program.epoch_steps == 0 && !program.names_last_step);
 }
 
-bool Promises::excuses_lost_training(const Outcome& outcome) const {
+bool Invariants::excuses_lost_training(const Outcome& outcome) const {
   // A fault may destroy the best replica, and the guard may undo its steps.
   if (!loses_nothing()) return true;
   // A worker that skips a step alone counts that step, although the others may never make it.
@@ -157,7 +157,7 @@ bool Promises::excuses_lost_training(const Outcome& outcome) const {
                             &core::Difference::kind) > 0;
 }
 
-bool Promises::excuses_failure(core::StopCause cause, std::uint64_t saved_positions) const {
+bool Invariants::excuses_failure(core::StopCause cause, std::uint64_t saved_positions) const {
   // The faults may hit every able worker, or HostChecker::may_end_early() holds.
   if (may_fail_) return true;
   switch (cause) {
