@@ -59,7 +59,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['batch.kubernetes.io/controller-uid']
-            - name: PACELINE_PAGE_TOKEN
+            - name: PACELINE_DASHBOARD_TOKEN
               valueFrom:
                 secretKeyRef:
                   name: paceline

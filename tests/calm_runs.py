@@ -1,4 +1,4 @@
-"""A calm run prints at most eight lines of its own, apart from progress and losses.
+"""A calm run prints at most ten lines of its own, apart from progress and losses.
 
 A busy machine adds lines, so this file lists what slowness alone can cause. Any other line counts, and so does a new
 one.
@@ -7,11 +7,11 @@ one.
 import json
 import re
 
-MOST_LINES = 8
+MOST_LINES = 10
 
 PROGRESS = (
-    r"(\d+ %, )?step \d+\b",
-    r".*\d\S* (samples|steps) a second",
+    r"step \d+\b",
+    r".*\d\S* (samples|steps)/s",
     r"training loss of ",
     r"\S+: \[[# ]{20}\] ",
     r".* joins with \d+ workers?$",

@@ -93,7 +93,7 @@ std::string help_of_all(const std::vector<Command>& commands) {
       "Train:\n",
       train, "\n", named("Watch and control", Group::Watch), named("Set up", Group::Setup),
       named("Past runs", Group::Past), named("C++ models", Group::BuiltIn),
-      named("Laboratory", Group::Laboratory),
+      named("Simulator", Group::Simulator),
       "\n`paceline COMMAND --help` has an example. `paceline --version` has the version.\n");
 }
 

@@ -123,17 +123,17 @@ Result<std::filesystem::path> make_demo_folder() {
 // the time to an accuracy.
 std::string demo_table(const report::Json& runs) {
   constexpr auto kRight = report::Table::Align::Right;
-  report::Table table({{""},
+  report::Table table({{"method"},
                        {"time", kRight},
-                       {"speed-up over BSP", kRight},
+                       {"speed-up vs. BSP", kRight},
                        {"test accuracy", kRight},
-                       {"traffic", kRight}});
+                       {"network traffic", kRight}});
   const double baseline = report::number(runs[kDemoBaseline]["summary"], "seconds").value_or(0);
   for (const report::Json& run : runs) {
     const report::Json& summary = run["summary"];
     const double seconds = report::number(summary, "seconds").value_or(0);
     const auto accuracy = report::number(summary, "test_accuracy");
-    table.add({report::text(run, "label"), cat(fixed(seconds, 1), " s"),
+    table.add({report::text(run, "label"), cat(fixed(seconds, 1), "s"),
                cat(fixed(baseline / seconds, 2), "x"),
                accuracy ? cat(fixed(100 * *accuracy, 1), "%") : "-",
                bytes_text(report::transferred_bytes(summary))});

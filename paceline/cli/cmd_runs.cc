@@ -111,7 +111,7 @@ int cmd_report(const ReportArgs& args) {
   if (args.json) {
     launch::print_json({{"report", args.output}, {"runs", summaries}});
   } else {
-    launch::print(cat(report::report_text(runs), "\nreport  ", args.output, "\n"));
+    launch::print(cat(report::report_text(runs), "\nreport: ", args.output, "\n"));
   }
   return 0;
 }

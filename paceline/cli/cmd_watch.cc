@@ -1,4 +1,4 @@
-// `paceline watch` serves the page of a live or past run, until the user stops it.
+// `paceline watch` serves the dashboard of a live or past run, until the user stops it.
 
 #include <chrono>
 #include <filesystem>
@@ -72,9 +72,9 @@ bool follow_run(const NamedRun& run, monitor::Monitor& monitor) {
 
 int cmd_watch(const WatchArgs& args) {
   if (args.page == "off") {
-    return launch::report_error(
-        {Code::InvalidArgument, "this command only serves the page", "leave it out", "--page"},
-        false);
+    return launch::report_error({Code::InvalidArgument, "this command only serves the dashboard",
+                                 "leave it out", "--dashboard"},
+                                false);
   }
   const auto run = NamedRun::find(args);
   if (!run) return launch::report_error(run.error(), false);
@@ -86,7 +86,8 @@ int cmd_watch(const WatchArgs& args) {
   monitor::Monitor monitor;
   const auto url = launch::open_page(monitor, args.page.value_or("127.0.0.1:0"));
   if (!url) return launch::report_error(url.error(), false);
-  launch::announce_page(*url, monitor.action_token());  // This page has no folder, and no actions.
+  launch::announce_page(*url,
+                        monitor.action_token());  // This dashboard has no folder, and no actions.
   if (!follow_run(*run, monitor)) return 0;
   show_end(*run, monitor);
   while (await_next_look()) {

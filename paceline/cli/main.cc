@@ -28,9 +28,14 @@ constexpr const char* kRuns = "Folder of the runs (runs)";
 constexpr const char* kRun = "A name from `paceline runs`, a folder, or latest";
 constexpr const char* kLive = "A run's name or folder, or ADDRESS:PORT/TOKEN (latest)";
 
-Option page_option(std::optional<std::string>& page) {
-  return {"--page HOST:PORT", "Where the live page listens, or off (127.0.0.1, a free port)",
-          &page};
+Option dashboard_option(std::optional<std::string>& address) {
+  return {"--dashboard HOST:PORT", "Address of the dashboard, or off (127.0.0.1, a free port)",
+          &address};
+}
+
+// The help does not list this alias of --dashboard.
+Option page_option(std::optional<std::string>& address) {
+  return {.name = "--page HOST:PORT", .target = &address};
 }
 
 Option data_option(launch::ConfigArgs& args) {
@@ -45,8 +50,7 @@ Option target_option(launch::ConfigArgs& args) {
 
 std::vector<Option> table_options(launch::ConfigArgs& args) {
   return {{"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
-          {"--epochs N", "Passes over the training set (for a table: 5 to 40, by its size)",
-           &args.epochs},
+          {"--epochs N", "Training epochs (for a table: 5 to 40, by its size)", &args.epochs},
           {"--ignore COLUMN,...", "Columns that are not features, such as an ID", &args.ignore},
           {"--task classification|regression", "The kind of target (inferred from its values)",
            &args.task}};
@@ -83,8 +87,8 @@ std::vector<Option> config_options(launch::ConfigArgs& args) {
 }
 
 Option advertise_option(std::string& address) {
-  return {"--advertise ADDRESS:PORT", "The address that other machines dial, such as a mapped port",
-          &address};
+  return {"--advertise ADDRESS:PORT",
+          "The address that other machines connect to, such as a mapped port", &address};
 }
 
 std::vector<Option> open_options(launch::OpenArgs& args) {
@@ -173,6 +177,7 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
   add_group(options, "Hosts of --on", ssh_options(args.ssh));
   add_group(options, "Further settings",
             {{"--report FILE", "Writes an HTML report", &args.report},
+             dashboard_option(args.page),
              page_option(args.page),
              job_option(args),
              verbose_option(args.verbose)});
@@ -209,7 +214,7 @@ std::vector<Option> run_options(launch::RunArgs& args) {
              {"--torchrun-env", "Sets RANK=0, WORLD_SIZE=1 and torchrun's other variables",
               &args.torchrun_env}});
   add_group(
-      options, "Lockstep, the engine without --sync and --code",
+      options, "Lockstep: synchronous data-parallel training, without --sync and --code",
       {{"--exact", "Turns off approximations, such as dividing a loss that couples samples",
         &args.exact},
        {"--merge", "Uses local SGD with compression: suits slow links, but changes the result",
@@ -218,7 +223,8 @@ std::vector<Option> run_options(launch::RunArgs& args) {
         "Sends gradients over NCCL or Gloo, or over encrypted links (auto)", &args.exchange}});
   add_group(
       options, "Further settings",
-      {page_option(args.page),
+      {dashboard_option(args.page),
+       page_option(args.page),
        job_option(args),
        {"--split-batches auto|on|off",
         "The workers divide each batch; off: each batch stays whole (auto)", &args.split_batches},
@@ -249,6 +255,7 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
       shared.is_module,
       shared.no_python,
       shared.no_attach,
+      dashboard_option(args.page),
       page_option(args.page),
       set_option(args.set),
       shared.step_floor,
@@ -264,7 +271,7 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
 }
 
 // Replaces this process with paceline-lab, with the same arguments.
-int start_laboratory(char** argv) {
+int start_simulator(char** argv) {
   const std::string program = os::program_folder() + "/paceline-lab";
   std::vector<std::string> words{program};
   for (char** word = argv + 1; *word != nullptr; ++word) words.emplace_back(*word);
@@ -321,8 +328,7 @@ int main(int argc, char** argv) {
   std::vector<Command> commands{
       {"train", "paceline train --data table.csv --target COLUMN",
        "Trains a network on your table, or your own C++ model. It uses the parameter server, and "
-       "needs no "
-       "PyTorch.",
+       "needs no PyTorch.",
        train_options(train),
        [&] {
          return cmd_train(train, {argv + 2, argv + argc});
@@ -330,8 +336,7 @@ int main(int argc, char** argv) {
        Group::Train},
       {"run", "paceline run --open train.py",
        "Trains the model of your PyTorch script. Put Paceline's options before the script. A plain "
-       "loop "
-       "needs one line of Paceline; see docs/how-to/pytorch.md.",
+       "loop needs one line of Paceline; see docs/how-to/pytorch.md.",
        run_options(run),
        [&] {
          return cmd_run_on(run, {argv + 2, argv + argc});
@@ -366,10 +371,11 @@ int main(int argc, char** argv) {
        Group::Train},
       {"watch",
        "paceline watch",
-       "Serves the page of a live or past run, on any of its machines.",
+       "Serves the dashboard of a live or past run, on any of its machines.",
        {{"RUN", kLive, &watch.run},
         {"--dir DIR", kRuns, &watch.dir},
-        {"--page HOST:PORT", "Where the page listens (127.0.0.1, a free port)", &watch.page}},
+        {"--dashboard HOST:PORT", "Address of the dashboard (127.0.0.1, a free port)", &watch.page},
+        page_option(watch.page)},
        [&] { return cmd_watch(watch); }},
       {"status", "paceline status",
        "Prints the progress of a live run, or the results of a past run.",
@@ -392,7 +398,8 @@ int main(int argc, char** argv) {
        "with and without Paceline.",
        {{"ADDRESS:PORT/TOKEN", "A run, as its first machine prints it; - reads standard input",
          &doctor.key},
-        {"--on HOST,...", "Tries the login, GPUs, disk, route and rate of the hosts of `run --on`",
+        {"--on HOST,...",
+         "Checks the login, GPUs, disk, route and bandwidth of the hosts of `run --on`",
          &doctor.on},
         {"--train", "Times each GPU, and compares one worker, DDP and Paceline in ten cases",
          &doctor.train},
@@ -412,7 +419,8 @@ int main(int argc, char** argv) {
        [&] { return cmd_runs(runs); }, Group::Past},
       {"fetch",
        "paceline fetch",
-       "Brings home what a run with --on has left on other machines. Each machine's model and "
+       "Downloads the results that a run with --on left on other machines. Each machine's model "
+       "and "
        "files go into a new folder beside the run's.",
        {{"RUN", kRun, &fetch.run},
         {"--dir DIR", kRuns, &fetch.dir},
@@ -431,7 +439,7 @@ int main(int argc, char** argv) {
        {{"policies|codes|models|datasets", "What to list", &list.what, true},
         json_option(list.json)},
        [&] { return cmd_list(list); },
-       Group::Laboratory},
+       Group::Simulator},
   };
   // The agent starts the processes of a run with these commands.
   using paceline::Role;
@@ -457,7 +465,7 @@ int main(int argc, char** argv) {
   // These commands need the simulator, so lab/program.cc defines them.
   for (const char* name : {"sim", "zipline", "code"}) {
     commands.push_back(
-        {.name = name, .run = [&] { return start_laboratory(argv); }, .group = Group::Laboratory});
+        {.name = name, .run = [&] { return start_simulator(argv); }, .group = Group::Simulator});
   }
   return run_program(argc, argv, commands);
 }

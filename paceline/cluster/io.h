@@ -175,6 +175,7 @@ struct Tell {
 // The user reads this text.
 struct Notify {
   std::string text;
+  Topic topic = {};
 };
 
 struct Reply {

@@ -160,7 +160,8 @@ void Planner::plan_shards(ClusterMap& map) {
     lost_server_ = loss;
     parts_.children.tell(kCoordinator, process_died(loss->node, loss->death, false));
     if (map.stopping) return;
-    parts_.turn.notify(cat(to_string(loss->node), " is lost: ", loss->death.cause));
+    parts_.turn.notify(cat(to_string(loss->node), " is lost: ", loss->death.cause),
+                       topic_of(Topic::Kind::Lost, loss->node));
   }
   if (loss || map.stopping) return;
   if (stats() != nullptr && stats()->phase > Phase::Training) return;
@@ -246,7 +247,8 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
   next_coordinator(map, needs_generation, *due);
   parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,
                          map.generation != generation ? "; the run goes on from the newest model"
-                                                      : "; another one takes over"));
+                                                      : "; another one takes over"),
+                     topic_of(Topic::Kind::Lost, loss.node));
   return true;
 }
 

@@ -61,7 +61,8 @@ void Servers::keep_aggregator(const ClusterMap& map, NodeId node) {
       due = restarts.after_death(parts_.turn.now, child->ended->signal);
       is_unfit_ |= !due;
       parts_.turn.notify(cat(to_string(node), " is lost: ", child->ended->cause,
-                             due ? "; it is started again" : ""));
+                             due ? "; it is started again" : ""),
+                         topic_of(Topic::Kind::Lost, node));
     }
     parts_.children.dismiss(node);
   }

@@ -26,7 +26,7 @@ struct Turn {
   void emit(Effect&& effect) {
     outputs.emplace_back(std::forward<Effect>(effect));
   }
-  void notify(std::string text) { emit(Notify{std::move(text)}); }
+  void notify(std::string text, Topic topic = {}) { emit(Notify{std::move(text), topic}); }
 };
 
 }  // namespace paceline::core::agent

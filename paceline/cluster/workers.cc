@@ -154,8 +154,9 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   const char* const outlook = due                    ? "; it is started again"
                               : child.device_failure ? "; it stays out of the run"
                                                      : "";
-  parts_.turn.notify(has_left(child) ? cat(name, " has left: it was told to")
-                                     : cat(name, " is lost: ", child.ended->cause, outlook));
+  if (has_left(child)) return parts_.turn.notify(cat(name, " has left: it was told to"));
+  parts_.turn.notify(cat(name, " is lost: ", child.ended->cause, outlook),
+                     topic_of(Topic::Kind::Lost, slot.report.node));
 }
 
 // Returns false if the others should go on without the main script's process.

@@ -248,9 +248,10 @@ Status check(const Request& own, const Request& first) {
 }
 
 // A machine may have many workers, and each of them may join many times.
-void alert_once(RunStats& stats, Outbox& out, WorkerId worker, std::string text) {
+void alert_once(RunStats& stats, Outbox& out, WorkerId worker, std::string text,
+                std::string fix = {}) {
   if (std::ranges::find(stats.alerts, text, &Alert::text) != stats.alerts.end()) return;
-  raise_alert(stats, out, AlertKind::Difference, worker, std::move(text));
+  raise_alert(stats, out, AlertKind::Difference, worker, std::move(text), std::move(fix));
 }
 
 }  // namespace
@@ -284,8 +285,8 @@ void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& 
   std::vector<Mismatch> all = mismatches(own.facts, first.facts);
   if (const Differences found = unaccepted(all, own, first, false); !found.text.empty()) {
     alert_once(stats, out, worker,
-               cat(found.text, ". The run goes on, but the result may be wrong. Make the ",
-                   "machines alike, or add ", found.option));
+               cat(found.text, ". The run goes on, but the result may be wrong"),
+               cat("Make the machines alike, or add ", found.option));
   }
   std::erase_if(all, [](const Mismatch& one) { return !is_frozen_tensor(one.own); });
   if (all.empty()) return note_rounding(stats, out, own.facts, first.facts, sides_of(own));

@@ -17,13 +17,19 @@ std::string name_of(const RunStats& stats, WorkerId worker) {
   return cat("worker ", worker, is_known ? " on " + stats.workers[worker.value].machine : "");
 }
 
-void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, std::string text) {
-  out.log(Level::Warning, text);
-  out.send(worker_node(worker), protocol::Notice{text});
+void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, std::string text,
+                 std::string fix) {
   if (stats.alerts.size() == kMaxAlerts) stats.alerts.erase(stats.alerts.begin() + kMaxAlerts / 2);
   const bool has_begun = stats.training || stats.started != Time{};  // under any coordinator
   const Time at = has_begun ? out.now() - stats.started : Time{};
-  stats.alerts.push_back({kind, worker, std::move(text), at});
+  stats.alerts.push_back({kind, worker, std::move(text), at, std::move(fix)});
+  const std::string warning = text_with_fix(stats.alerts.back());
+  out.log(Level::Warning, warning);
+  out.send(worker_node(worker), protocol::Notice{warning});
+}
+
+std::string text_with_fix(const Alert& alert) {
+  return alert.fix.empty() ? alert.text : cat(alert.text, ". ", alert.fix);
 }
 
 }  // namespace paceline::core

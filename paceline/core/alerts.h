@@ -12,6 +12,10 @@ std::string name_of(const RunStats& stats, WorkerId worker);
 
 // Warns on the screens of the first machine and of the worker's, and keeps the text for the
 // summary.
-void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, std::string text);
+void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, std::string text,
+                 std::string fix = {});
+
+// Returns the alert's text, followed by its fix.
+std::string text_with_fix(const Alert& alert);
 
 }  // namespace paceline::core

@@ -140,8 +140,8 @@ void GradientGuard::abandon_outlier() {
   has_seen_overflow_ = has_seen_overflow_ || !std::isfinite(outlier.norm);
   raise_alert(stats_, out_, AlertKind::Outlier, outlier.worker,
               cat(name_of(stats_, outlier.worker), " had ", describe(outlier),
-                  ". The run left it out, but no other worker could check its samples. If the "
-                  "script has no such spikes alone, check that machine"));
+                  ". The run left it out, but no other worker could check its samples"),
+              "If the script has no such spikes alone, check that machine");
 }
 
 void GradientGuard::record_strike(WorkerId worker, AlertKind kind, const std::string& what) {
@@ -153,9 +153,8 @@ void GradientGuard::record_strike(WorkerId worker, AlertKind kind, const std::st
       is_banned(worker)
           ? cat("This has happened ", kStrikes, " times, so the run removes it from the training")
           : "The run removes it if this goes on";
-  raise_alert(stats_, out_, kind, worker,
-              cat(name_of(stats_, worker), " ", what, ". ", next,
-                  ". Check the GPU and the memory of that machine"));
+  raise_alert(stats_, out_, kind, worker, cat(name_of(stats_, worker), " ", what, ". ", next),
+              "Check the GPU and the memory of that machine");
 }
 
 bool GradientGuard::is_banned(WorkerId worker) const {

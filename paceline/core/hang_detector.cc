@@ -55,9 +55,10 @@ std::optional<Failure> HangDetector::take(WorkerId worker,
   if (!is_known) {
     its.interrupted = now;
     ++its.hangs;
-    raise_alert(stats_, out_, AlertKind::Hang, worker,
-                cat(name_of(stats_, worker), " hangs: ", what, ". The run ends its process. ",
-                    stack, ". If such a pause is normal, raise cluster.hang_after"));
+    raise_alert(
+        stats_, out_, AlertKind::Hang, worker,
+        cat(name_of(stats_, worker), " hangs: ", what, ". The run ends its process. ", stack),
+        "If such a pause is normal, raise cluster.hang_after");
   }
   out_.send(worker_node(worker), protocol::Interrupt{what, true});
   if (is_known) return std::nullopt;

@@ -15,6 +15,7 @@
 #include "paceline/base/time.h"
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/machine.h"
+#include "paceline/core/topic.h"
 #include "paceline/protocol/messages.h"
 
 // The hard bugs of a distributed run depend on the order of messages, timeouts and deaths. A live
@@ -85,6 +86,7 @@ struct GradientComputed {
   double norm = 0;                                              // See protocol::Push::norm.
   protocol::Reduction reduction = {};
   std::vector<protocol::Finding> findings = {};  // All of the trainer's, oldest first.
+  float failed_loss = 0;                         // See BatchRequest::failed_loss.
 };
 // A worker gets this answer to ComputeMore.
 struct MoreComputed {
@@ -230,6 +232,7 @@ enum class Level : std::uint8_t { Debug, Info, Warning, Error };
 struct Log {
   Level level = Level::Info;
   std::string text;
+  Topic topic = {};
 };
 
 // The coordinator appends one line to a file of the run's folder.

@@ -28,14 +28,15 @@ void lower_memory_limit(RunStats& stats, Outbox& out, const ProcessDied& died) {
   const std::uint64_t max_samples = limit > 0 ? limit : batch_size(stats);
   const std::uint64_t failed = *died.out_of_memory > 0 ? *died.out_of_memory : max_samples;
   std::string text = cat(name_of(stats, worker), " has run out of memory");
+  std::string fix;
   if (died.returns && failed > 1) {
     limit = std::min(failed - failed / 2, limit > 0 ? limit : failed);
     text += cat(". It starts again, and takes at most ", limit,
                 " samples at once. The run keeps its batch size");
   } else {
-    text += ". Start fewer workers on that machine, or free some of its memory";
+    fix = "Start fewer workers on that machine, or free some of its memory";
   }
-  raise_alert(stats, out, AlertKind::Memory, worker, std::move(text));
+  raise_alert(stats, out, AlertKind::Memory, worker, std::move(text), std::move(fix));
 }
 
 }  // namespace paceline::core

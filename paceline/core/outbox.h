@@ -26,7 +26,9 @@ class Outbox {
   void send(NodeId to, protocol::Message message, Payload payload = nullptr) {
     emit(Send{to, std::move(message), std::move(payload)});
   }
-  void log(Level level, std::string text) { emit(Log{level, std::move(text)}); }
+  void log(Level level, std::string text, Topic topic = {}) {
+    emit(Log{level, std::move(text), topic});
+  }
 
  private:
   Time now_{};

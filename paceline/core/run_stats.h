@@ -45,8 +45,9 @@ std::string_view to_string(AlertKind kind);
 struct Alert {
   AlertKind kind = AlertKind::Difference;
   WorkerId worker;
-  std::string text;  // What is wrong, on which machine, and what to do.
-  Time at{};         // since the first release
+  std::string text;      // What is wrong, and on which machine.
+  Time at{};             // since the first release
+  std::string fix = {};  // What to do, or empty.
   bool operator==(const Alert&) const = default;
 };
 

@@ -31,7 +31,7 @@ constexpr Range kSpread{0, 1e7, "seconds: 0 to 1e7"};
 constexpr Range kSeconds{0, kLongest, "seconds: 0 to 1e8"};
 constexpr Range kPhase{0.1, 1e7, "seconds: 0.1 to 1e7"};
 constexpr Range kFactor{1e-6, 1e6, "1e-6 to 1e6"};
-constexpr Range kBandwidth{1, 1e15, "bytes a second: 1 to 1e15, or null for no bound"};
+constexpr Range kBandwidth{1, 1e15, "bytes/s: 1 to 1e15, or null for no bound"};
 
 // Fields reads one JSON object by name. finish() refuses the fields that nobody has read.
 class Fields {
@@ -66,13 +66,13 @@ class Fields {
   std::string text(const char* name, std::string otherwise) {
     const FileJson* value = find(name);
     if (value == nullptr) return otherwise;
-    if (!value->is_string() || *value == "") wrong(name, "is no text", "put one between quotes");
+    if (!value->is_string() || *value == "") wrong(name, "must be a string", "put it in quotes");
     return *value;
   }
   std::vector<Duration> durations(const char* name, const Range& range) {
     const FileJson* value = find(name);
     if (value == nullptr || !value->is_array() || value->empty()) {
-      wrong(name, "is no list of numbers", cat("give at least one, each in ", range.allowed));
+      wrong(name, "must be a list of numbers", cat("give at least one, each in ", range.allowed));
     }
     std::vector<Duration> all;
     for (const FileJson& each : *value) all.push_back(from_seconds(checked(name, each, range)));
@@ -97,7 +97,7 @@ class Fields {
   std::optional<Fields> object(const char* name) {
     const FileJson* value = find(name);
     if (value == nullptr) return std::nullopt;
-    if (!value->is_object()) wrong(name, "is no object", "give one {...}");
+    if (!value->is_object()) wrong(name, "must be an object", "give one {...}");
     return Fields(*value, path_of(name), file_);
   }
 
@@ -141,7 +141,7 @@ class Fields {
   }
   double checked(const char* name, const FileJson& value, const Range& range) const {
     const std::string fix = cat("give ", range.allowed);
-    if (!value.is_number()) wrong(name, "is no number", fix);
+    if (!value.is_number()) wrong(name, "must be a number", fix);
     const auto number = value.get<double>();
     const bool is_whole = !range.is_whole || std::floor(number) == number;
     if (number >= range.low && number <= range.high && is_whole) return number;
@@ -213,7 +213,7 @@ sim::Straggler straggler_of(Fields& fields) {
   return {.probability = fields.needed("probability", {0, 1, "0 to 1"}),
           .factor = fields.needed("factor", kFactor),
           .steps = static_cast<std::uint64_t>(
-              fields.number("steps", {1, 1e9, "a whole number, 1 to 1e9", true}, 1))};
+              fields.number("steps", {1, 1e9, "an integer, 1 to 1e9", true}, 1))};
 }
 
 sim::Stalls stalls_of(Fields& fields) {
@@ -322,8 +322,7 @@ std::vector<WorkerSpec> workers_of(Fields& cluster, const sim::LinkOptions& netw
   Groups groups;
   for (Fields& fields : cluster.objects("workers")) {
     const WorkerSpec made = worker_of(fields, network, groups);
-    const double count =
-        fields.number("count", {1, kMaxWorkers, "a whole number, 1 to 1e6", true}, 1);
+    const double count = fields.number("count", {1, kMaxWorkers, "an integer, 1 to 1e6", true}, 1);
     fields.finish();
     if (count + static_cast<double>(workers.size()) > kMaxWorkers) {
       fields.wrong("count", "makes more workers than there may be", "at most 1e6");
@@ -344,10 +343,10 @@ ClusterSpec cluster_of(Fields fields, const std::string& file) {
   spec.name = fields.text("name", std::string(stem_of(file)));
   spec.doc = fields.text("doc", "");
   spec.servers = static_cast<std::uint32_t>(
-      fields.number("servers", {1, 1000, "a whole number, 1 to 1000", true}, spec.servers));
+      fields.number("servers", {1, 1000, "an integer, 1 to 1000", true}, spec.servers));
   spec.service_time = fields.number("service_time", kSeconds, 0);
   spec.parameters = static_cast<std::uint64_t>(
-      fields.number("parameters", {1, 1e12, "a whole number, 1 to 1e12", true},
+      fields.number("parameters", {1, 1e12, "an integer, 1 to 1e12", true},
                     static_cast<double>(spec.parameters)));
   if (const auto network = fields.object("network")) spec.network = link_of(*network, spec.network);
   const std::string at = fields.text("server_host", "own");
@@ -369,17 +368,17 @@ Result<ClusterSpec> parse_cluster(std::string_view json, const std::string& wher
   const auto root = parse_json_with_lines(json, kLocalJson, where, kLines);
   if (!root) {
     return fail(Code::InvalidArgument, root.error().what,
-                "JSON knows finite numbers, \"texts\", true, false, null, [lists] and {objects}",
+                "JSON knows finite numbers, \"strings\", true, false, null, [lists] and {objects}",
                 root.error().where);
   }
   try {
     if (!root->is_object()) {
-      return fail(Code::InvalidArgument, "this is no cluster",
+      return fail(Code::InvalidArgument, "invalid cluster file",
                   "give {\"workers\": [{\"step\": 1.0}, ...]}", cat(where, ":1"));
     }
     return cluster_of(Fields(*root, "", where), where);
   } catch (const FileJson::exception& error) {
-    return fail(Code::InvalidArgument, cat("this is no cluster: ", error.what()), {}, where);
+    return fail(Code::InvalidArgument, cat("invalid cluster file: ", error.what()), {}, where);
   } catch (const Error& error) {
     return fail(error);
   }

@@ -42,7 +42,7 @@ void put_presence(const std::vector<PresenceSpec>& presence, NodeId node, sim::S
 
 ClusterSpec equal_cluster(std::uint32_t workers) {
   return {.name = cat("equal ", workers),
-          .doc = "Alike, 5 % jitter.",
+          .doc = "Equal workers, 5% jitter.",
           .workers = std::vector<WorkerSpec>(
               workers, {.speed = {.step = std::chrono::seconds(1), .jitter = 0.05}})};
 }

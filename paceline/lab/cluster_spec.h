@@ -42,7 +42,7 @@ struct ClusterSpec {
   std::string doc;  // One sentence, or empty.
   std::uint32_t servers = 2;
   double service_time = 0;                     // Seconds that a server needs for each push.
-  std::uint64_t parameters = 1'000'000;        // The model's size decides how many bytes travel.
+  std::uint64_t parameters = 1'000'000;        // The model's size decides how many bytes are sent.
   sim::LinkOptions network = {.uneven = 1.6};  // TCP shares a link unevenly.
   // The servers are on the first worker's machine, as `paceline run --open` has them, and share its
   // link. Else each has a machine of its own.
@@ -58,7 +58,7 @@ inline constexpr Duration kStartTimeout = std::chrono::seconds(600);
 // sources.
 std::span<const ClusterSpec> profiles();
 
-// Makes equal workers whose steps take one second, with 5 % jitter.
+// Makes equal workers whose steps take one second, with 5% jitter.
 ClusterSpec equal_cluster(std::uint32_t workers);
 
 // Parses a cluster file (docs/reference/cluster-file.md) named `where`. An error names the line and

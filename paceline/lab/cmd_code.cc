@@ -28,7 +28,7 @@ using coding::CodeShape;
 using coding::GradientCode;
 
 constexpr std::size_t kSets = 1000;
-constexpr std::size_t kTried = 64;                     // Numbers on which errors are measured.
+constexpr std::size_t kTried = 64;                     // Floats on which errors are measured.
 constexpr std::size_t kTimed = std::size_t{1} << 25U;  // Most floats in a timing.
 
 struct Speed {
@@ -66,7 +66,7 @@ std::optional<std::uint64_t> numbers_ignoring_rank(const CodeQuestion& question)
   return question.rank ? min_share(*question.code, question.size) : std::nullopt;
 }
 
-// Plain factors are the layer's input and output gradient for each sample. Each sample goes to
+// Sufficient factors are the layer's input and output gradient for each sample. Each sample goes to
 // s + 1 workers, as under frc. The rank counts as the samples of one group, as on the parameter
 // server.
 std::optional<std::uint64_t> numbers_of_factors(const CodeQuestion& question) {
@@ -236,7 +236,7 @@ std::string error_text(std::optional<double> error) {
 }
 
 std::string percent_text(std::uint64_t part, std::uint64_t whole, int decimals) {
-  return cat(fixed(100.0 * static_cast<double>(part) / static_cast<double>(whole), decimals), " %");
+  return cat(fixed(100.0 * static_cast<double>(part) / static_cast<double>(whole), decimals), "%");
 }
 
 // Compares this code with its rivals and with the bound.
@@ -244,7 +244,7 @@ std::string comparison_text(const CodeQuestion& question) {
   using enum report::Table::Align;
   const CodeShape& shape = question.code->shape();
   report::Table table({{"for one worker"},
-                       {"numbers sent", Right},
+                       {"floats sent", Right},
                        {"of the gradient", Right},
                        {"batch computed", Right}});
   const auto add = [&](const char* name, std::optional<std::uint64_t> sent,
@@ -253,8 +253,8 @@ std::string comparison_text(const CodeQuestion& question) {
   };
   const std::string work = percent_text(shape.load, shape.partitions, 1);
   add("no code", question.size, percent_text(1, shape.workers, 1));
-  add("best code that ignores rank", numbers_ignoring_rank(question), work);
-  add("plain factors", numbers_of_factors(question),
+  add("best rank-agnostic code", numbers_ignoring_rank(question), work);
+  add("sufficient factors", numbers_of_factors(question),
       percent_text(shape.stragglers + 1, shape.workers, 1));
   add("this code", numbers_sent(question), work);
   add("lower bound", lower_bound(question), work);
@@ -265,13 +265,13 @@ std::string rank_notes(const CodeQuestion& question) {
   if (!question.rank) return {};
   const std::uint32_t rank = *question.rank;
   std::string out =
-      cat("\nPlain factors are the layer's inputs and output gradients, for ", rank, " samples in ",
-          question.code->groups().size() > 1 ? "each group" : "the batch",
+      cat("\nSufficient factors are the layer's inputs and output gradients, for ", rank,
+          " samples in ", question.code->groups().size() > 1 ? "each group" : "the batch",
           ".\nThe bound holds for codes that carry any gradients whose sum has rank ", rank, ".\n");
   if (question.decomposition) {
     out += cat("On the parameter server this code sends ", rank,
                " rows, and the weights that make the other rows.\nThat is the bound, and ",
-               coding::index_count(rank), " numbers that count and name the rows.\n");
+               coding::index_count(rank), " floats for the row count and the row indices.\n");
   } else if (!question.sketch) {
     out += "This rank would save too little, so this code sends the whole layer.\n";
   } else if (question.sketch->rows > rank) {

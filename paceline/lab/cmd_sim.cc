@@ -68,7 +68,7 @@ Json summary_of(const Comparison& comparison, const PolicyOutcome& policy) {
   return summary;
 }
 
-// The curves and lanes are those of each policy's first seed.
+// The curves and timelines are those of each policy's first seed.
 std::string comparison_html(const Comparison& comparison) {
   std::vector<report::ReportRun> runs;
   for (const PolicyOutcome& policy : comparison.policies) {
@@ -79,7 +79,7 @@ std::string comparison_html(const Comparison& comparison) {
     data["problems"].push_back(cat("No metrics of ", each.policy, ": ", to_string(each.error)));
   }
   if (comparison.workers > kRecordedWorkers) {
-    data["problems"].push_back(cat("The page shows the first ", kRecordedWorkers, " of ",
+    data["problems"].push_back(cat("The dashboard shows the first ", kRecordedWorkers, " of ",
                                    comparison.workers, " workers. Its totals count all."));
   }
   return page::report_html(data);
@@ -123,20 +123,20 @@ std::string table_of(const Comparison& comparison) {
   using Align = Table::Align;
   std::vector<Table::Column> columns{{"policy"},
                                      {comparison.trained ? "samples/s" : "batches/s", Align::Right},
-                                     {"seconds", Align::Right},
+                                     {"time (s)", Align::Right},
                                      {"waiting", Align::Right},
                                      {"staleness p50/p95/max", Align::Right},
                                      {"barriers", Align::Right},
-                                     {"queue ms", Align::Right},
+                                     {"queue (ms)", Align::Right},
                                      {"traffic", Align::Right}};
   const bool are_local = std::ranges::any_of(comparison.policies, [&](const PolicyOutcome& policy) {
     return spread_of(policy, &Outcome::local_steps).high > 1;
   });
   if (are_local) columns.push_back({"local steps", Align::Right});
   if (comparison.trained) {
-    columns.push_back({"accuracy", Align::Right});
+    columns.push_back({"test accuracy", Align::Right});
     if (comparison.target_accuracy) {
-      columns.push_back({cat("s to ", *comparison.target_accuracy), Align::Right});
+      columns.push_back({cat("time to ", *comparison.target_accuracy, " (s)"), Align::Right});
     }
   }
   const bool are_validated =
@@ -153,7 +153,7 @@ std::string table_of(const Comparison& comparison) {
         fixed(mean(&Outcome::seconds), 1),
         cat(with_spread(spread_of(policy, [](const Outcome& o) { return 100 * o.wait_share_mean; }),
                         1),
-            " %"),
+            "%"),
         staleness_text(policy),
         fixed(mean(&Outcome::barriers), 0),
         fixed(1e3 * mean(&Outcome::server_queue_seconds), 2),

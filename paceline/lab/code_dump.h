@@ -7,7 +7,7 @@
 
 namespace paceline::lab {
 
-inline constexpr std::uint64_t kMaxDumped = 10'000'000;  // Most numbers in a dump.
+inline constexpr std::uint64_t kMaxDumped = 10'000'000;  // Maximum floats in a dump.
 
 // Writes a code's coefficients as CSV files into a new folder (docs/reference/json.md, code
 // --dump), with vectors also the trial's gradients and payloads.

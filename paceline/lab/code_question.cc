@@ -25,8 +25,8 @@ Result<TensorShape> parse_shape(const std::string& text) {
   if (p && q && *p > 0 && *q > 0 && *p <= kSide && *q <= kSide && *p <= kMaxNumbers / *q) {
     return TensorShape{*p, *q};
   }
-  return wrong_option("--shape", cat("'", text, "' is no shape of a matrix"),
-                      "write --shape 512,256, at most 2^24 a side and 2^32 numbers");
+  return wrong_option("--shape", cat("expected a matrix shape, got '", text, "'"),
+                      "write --shape 512,256, at most 2^24 a side and 2^32 values");
 }
 
 // Adds the options to the scheme: "ye_abbe" with -s 1 -d 3 becomes "ye_abbe:s=1,d=3".
@@ -77,13 +77,12 @@ Result<CodeQuestion> read_question(const CodeArgs& args) {
     question.size = layer->size();
   }
   if (question.size == 0 || question.size > kMaxNumbers) {
-    return wrong_option("--size", cat("a gradient of ", question.size, " numbers"),
+    return wrong_option("--size", cat("a gradient of ", question.size, " values"),
                         "from 1 to 2^32");
   }
   if (!question.rank) return question;
   if (!question.layer) {
-    return wrong_option("--shape", "a rank is of a matrix, and there is no shape",
-                        "add --shape P,Q");
+    return wrong_option("--shape", "a rank needs the shape of a matrix", "add --shape P,Q");
   }
   const auto q =
       static_cast<std::uint32_t>(std::min(question.layer->rows, question.layer->columns));

@@ -16,12 +16,12 @@ struct CodeQuestion {
   std::unique_ptr<coding::GradientCode> code;
   std::string name;                            // "ye_abbe", "lowrank"
   std::string spec;                            // With every option spelled out.
-  std::uint64_t size = 0;                      // Numbers in the gradient.
+  std::uint64_t size = 0;                      // Floats in the gradient.
   std::optional<TensorShape> layer;            // From --shape.
   coding::LowRankOptions low_rank;             // Used if there is a rank.
   std::optional<std::uint32_t> rank;           // Rank of the layer's gradient.
-  std::optional<coding::SketchShape> sketch;   // Set if the layer travels as a sketch.
-  std::optional<std::uint64_t> decomposition;  // Its floats, if the layer travels as one.
+  std::optional<coding::SketchShape> sketch;   // Set if the layer is sent as a sketch.
+  std::optional<std::uint64_t> decomposition;  // Its floats, if the layer is sent as one.
 
   bool uses_rank() const { return sketch || decomposition; }
 };

@@ -47,7 +47,7 @@ struct CodeArgs {
   std::optional<std::uint32_t> load;
   std::optional<std::uint32_t> rank;
   std::string shape;                  // "p,q"
-  std::optional<std::uint64_t> size;  // Numbers in a gradient (default one million).
+  std::optional<std::uint64_t> size;  // Floats in a gradient (default one million).
   std::uint64_t seed = 1;
   std::string dump;  // Folder for the dump, or empty.
   bool json = false;

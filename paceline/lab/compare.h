@@ -19,7 +19,7 @@
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/report/json_field.h"
 
-// The laboratory runs one cluster under several policies, each with several seeds. It uses the
+// The simulator runs one cluster under several policies, each with several seeds. It uses the
 // roles and policies of a live run, on virtual time.
 namespace paceline::lab {
 
@@ -68,7 +68,7 @@ struct Outcome {
 struct PolicyOutcome {
   std::string policy;              // With every option spelled out.
   std::vector<Outcome> outcomes;   // One for each seed.
-  report::Json history;            // Of the first seed, for the page.
+  report::Json history;            // Of the first seed, for the dashboard.
   std::vector<PushRecord> pushes;  // The first seed's applied pushes come first, in order.
 };
 
@@ -100,7 +100,8 @@ struct Training {
   core::SourcesFactory make;  // Each simulating thread calls it once.
   // Like `make`, but its evaluation uses validation data. May be empty.
   core::SourcesFactory make_validation = {};
-  // The model stands in for a larger one, so ClusterSpec::parameters decides how many bytes travel.
+  // The model stands in for a larger one, so ClusterSpec::parameters decides how many bytes are
+  // sent.
   bool is_example = false;
 };
 

@@ -51,7 +51,7 @@ Comparison compared(const Experiment& experiment) {
 }
 
 // ---- four unequal workers, as an earlier study has them: 5,996 / 6,005 / 9,531 / 9,384 in 3,000
-// s, idle 1.5 % ----
+// s, idle 1.5% ----
 
 TEST(Compare, UnevenWorkersMakeThePushesOfTheDossier) {
   Experiment experiment = plain({"bsp", "ssp:3", "asp", "elastic_bsp:15"});
@@ -365,11 +365,9 @@ TEST(Winner, IsTheFirstAtTheTargetAndElseTheFastest) {
     comparison.policies[index].outcomes[1].seconds_to_target = second;
     return winner_of(comparison)->text;
   };
-  EXPECT_THAT(reach(1, 1, {}),
-              HasSubstr("asp and ssp:3 tie on throughput, 1.50 times as fast as bsp."));
+  EXPECT_THAT(reach(1, 1, {}), HasSubstr("asp and ssp:3 tie on throughput, 1.50x as fast as bsp."));
   EXPECT_EQ(reach(0, 10, 20), "bsp wins on time to the target accuracy.");
-  EXPECT_EQ(reach(2, 4, 6),
-            "ssp:3 wins on time to the target accuracy, 3.00 times as fast as bsp.");
+  EXPECT_EQ(reach(2, 4, 6), "ssp:3 wins on time to the target accuracy, 3.00x as fast as bsp.");
   EXPECT_THAT(reach(2, 4, 11), HasSubstr("ranges over the seeds overlap"));
 }
 

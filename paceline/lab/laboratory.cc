@@ -127,7 +127,7 @@ Status wrong(std::string what, std::string fix, std::string where) {
   return fail(Code::InvalidArgument, std::move(what), std::move(fix), std::move(where));
 }
 
-// The laboratory ignores some keys of a configuration, so setting them is an error.
+// The simulator ignores some keys of a configuration, so setting them is an error.
 Status check_set(const SimArgs& args) {
   const bool config_is_cluster = args.cluster.empty() && !args.workers;
   for (const std::string& text : args.train.set) {

@@ -5,7 +5,7 @@ namespace paceline::lab {
 namespace {
 
 constexpr const char* kFiles[] = {
-    R"({"name": "equal", "doc": "Eight alike, 5 % jitter.",
+    R"({"name": "equal", "doc": "Eight equal workers, 5% jitter.",
         "workers": [{"step": 1, "jitter": 0.05, "count": 8}]})",
     R"({"name": "gpu_generations",
         "doc": "Two generations of GPUs, two of each: GTX 1080 Ti to GTX 1060 as 1 to 1.9.",
@@ -14,7 +14,7 @@ constexpr const char* kFiles[] = {
         "workers": [{"step": 1, "jitter": 0.05, "count": 7}, {"step": 4, "jitter": 0.05}]})",
     // With alpha 2 the variance is infinite. The longest of 1,000 steps is about 16 s.
     R"({"name": "heavy_tail",
-        "doc": "Eight alike whose steps have a Pareto tail: mean 1 s, at least 0.5 s.",
+        "doc": "Eight equal workers whose steps have a Pareto tail: mean 1 s, at least 0.5 s.",
         "workers": [{"step": {"distribution": "pareto", "scale": 0.5, "alpha": 2}, "count": 8}]})",
     R"({"name": "stalls",
         "doc": "Three alike, of which two pause for 2 s after every 3 s of work on average.",
@@ -48,7 +48,7 @@ constexpr const char* kFiles[] = {
         "network": {"latency": 0.0095, "bandwidth": 17e6, "upload": 4.4e6},
         "workers": [{"step": 0.116, "jitter": 0.05}, {"step": 0.163, "jitter": 0.05, "count": 2},
                     {"step": 0.235, "jitter": 0.05}]})",
-    R"({"name": "uneven4", "doc": "Four unequal ones: 1, 1.1, 1.3 and 2 s.",
+    R"({"name": "uneven4", "doc": "Four heterogeneous workers: 1, 1.1, 1.3 and 2 s.",
         "workers": [{"step": 1, "jitter": 0.05}, {"step": 1.1, "jitter": 0.05},
                     {"step": 1.3, "jitter": 0.05}, {"step": 2, "jitter": 0.05}]})",
     R"({"name": "demo", "doc": "The workers of examples/demo.toml: three of 60 ms, one of 180 ms.",
@@ -59,7 +59,8 @@ ClusterSpec preemptible() {
   ClusterSpec cluster = equal_cluster(8);
   cluster.name = "preemptible";
   cluster.doc =
-      "Eight alike that are taken away in turn: each for 120 s of every 800 s, one of them without "
+      "Eight equal workers that are taken away in turn: each for 120 s of every 800 s, one of them "
+      "without "
       "notice.";
   for (std::size_t w = 0; w < cluster.workers.size(); ++w) {
     std::vector<PresenceSpec>& presence = cluster.workers[w].presence;

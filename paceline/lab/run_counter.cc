@@ -31,7 +31,7 @@ void RunCounter::add(double runs) {
   if (now < next_) return;
   next_ = now + (is_terminal_ ? kRefresh : kNextLine);
   has_told_ = true;
-  const std::string text = cat(fixed(100 * done_ / static_cast<double>(all_), 0), " %",
+  const std::string text = cat(fixed(100 * done_ / static_cast<double>(all_), 0), "%",
                                all_ == 1 ? "" : cat(" of ", all_, " runs"), " is done");
   std::fprintf(stderr, is_terminal_ ? "\r%s\033[K" : "%s\n", text.c_str());
 }

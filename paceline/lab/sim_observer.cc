@@ -91,7 +91,7 @@ report::Json SimObserver::status(double seconds, const core::RunStats& stats) co
     each["rank"] = w;
     each["present"] = worker.state != core::WorkerStats::State::Out;
     each["seconds"] = report::worker_states_json(totals);
-    if (!ended_) continue;  // The page shows only the last status.
+    if (!ended_) continue;  // The dashboard shows only the last status.
     each["steps"] = worker.steps;
     each["steps_per_second"] = per_second(worker.steps);
     if (options_.is_trained) each["samples_per_second"] = per_second(worker.applied.samples);

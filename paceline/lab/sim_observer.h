@@ -9,7 +9,7 @@
 
 namespace paceline::lab {
 
-// Most workers with a lane in a report, which bounds its size.
+// Maximum number of workers with a lane in a report, which bounds its size.
 inline constexpr std::uint32_t kRecordedWorkers = 128;
 
 // A SimObserver makes the frames of a simulated run on virtual time, and folds them into a History.
@@ -21,8 +21,8 @@ class SimObserver {
     std::uint64_t batch_size = 1;   // Samples that a step counts, whatever an update has.
     std::optional<double> seconds;  // Time at which the run is cut.
     bool is_trained = false;        // It has samples and a loss.
-    // The history keeps the first spans and not the last, so that the lanes of several runs show
-    // the same seconds.
+    // The history keeps the first spans and not the last, so that the timelines of several runs
+    // show the same seconds.
     bool is_compared = false;
   };
   explicit SimObserver(Options options) : options_(std::move(options)) {}

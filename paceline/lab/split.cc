@@ -22,7 +22,7 @@ namespace {
 using sim::lockstep::Model;
 
 constexpr std::uint32_t kMaxSplitWorkers = 64;  // An exchange has a message for each pair of hosts.
-// Size of a model that stands in for a larger one. It must travel in several pieces, as that does.
+// Size of a model that stands in for a larger one. It must be sent in several pieces, as that does.
 constexpr double kStandInFloats = 128U << 10U;
 constexpr std::size_t kDrainEvery = 1024;  // inputs
 
@@ -235,7 +235,7 @@ Result<SplitOptions> parse_split(std::string_view text) {
     if (key == "merge_steps") {
       const std::uint64_t steps = parse_uint(value).value_or(0);
       if (steps == 0 || steps > sync::kMaxCount)
-        return refuse(cat("give a whole number from 1 to ", sync::kMaxCount));
+        return refuse(cat("give an integer from 1 to ", sync::kMaxCount));
       options.merge_steps = steps;
     } else if (switches.contains(key)) {
       if (value != "true" && value != "false") return refuse("give true or false");
@@ -250,7 +250,8 @@ Result<SplitOptions> parse_split(std::string_view text) {
   if (options.merge_steps && !options.merges)
     return fail(Code::InvalidArgument, cat("'", text, "' makes no merges"), "add merge=true");
   if (options.merges && options.forces_sharing) {
-    return fail(Code::InvalidArgument, cat("'", text, "' asks for merges and for exact steps"),
+    return fail(Code::InvalidArgument,
+                cat("'", text, "' asks for both local SGD and synchronous steps"),
                 "leave one of them out");
   }
   return options;

@@ -117,7 +117,7 @@ double thread_seconds() {
 Result<Training> training_of(const store::RunSpec& config, const launch::ConfigArgs& args,
                              const FindTorch& find_torch, bool validates) {
   if (!config.model.program.empty()) {
-    return fail(Code::InvalidArgument, "a program of one's own cannot train in the laboratory",
+    return fail(Code::InvalidArgument, "the simulator cannot train a custom worker program",
                 "name one of `paceline list models`", "model.program");
   }
   if (config.data.is_table()) {

@@ -48,7 +48,7 @@ std::optional<Winner> winner_of(const Comparison& comparison) {
                     by_target ? " on time to the target accuracy" : " on throughput");
   if (next != scores.end() && next->spread.mean > 0) {
     winner.text +=
-        cat(", ", fixed(best.mean / next->spread.mean, 2), " times as fast as ", next->policy);
+        cat(", ", fixed(best.mean / next->spread.mean, 2), "x as fast as ", next->policy);
     if (next->spread.high >= best.low) winner.text += ", but their ranges over the seeds overlap";
   }
   winner.text += by_target ? "." : ". Throughput does not show how well a policy learns.";

@@ -9,7 +9,7 @@
 namespace paceline::lab {
 
 struct Winner {
-  std::vector<std::string> policies;  // The best policy, and all others within 1 % of it.
+  std::vector<std::string> policies;  // The best policy, and all others within 1% of it.
   std::string measure;                // Name of the deciding metric in the JSON.
   std::string text;
 };

@@ -209,7 +209,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .admission = std::move(hosting.admission),
        .supervisor = session.supervisor,
        .began = session.began,
-       .on_notice = notify,
+       .on_notice = notify_about,
        .on_detail = hosting.verbose ? notify : nullptr,
        .on_frame = on_frame,
        .on_history = [&](const report::Json& history) { monitor.restore(history); },
@@ -336,7 +336,7 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
       model += "; if your script saves its own model, use that one";
     const auto main_host = remote_main_host(result.folder);
     if (main_host) model += cat("; the main script saves its files on ", *main_host);
-    // A calm run prints eight lines at most. The page and the plan take two of them, and a
+    // A calm run prints ten lines at most. The dashboard and the plan take two of them, and a
     // framework's notes up to two. `--open`, `--on` and `-np 0` take up to three.
     const bool invites = hosting.invitation || !hosting.invitation_file.empty();
     const std::size_t room = report::kClosingLines - (invites ? 1 : 0);

@@ -73,15 +73,16 @@ std::string percent_decoded(std::string_view text) {
 std::optional<Response> refusal_of(const Request& request, const AccessRules& rules) {
   if (!is_own_host(request.host, rules)) {
     return Response{403,
-                    "The page does not know this host name. Use the address that Paceline has "
-                    "printed, or list the name in PACELINE_PAGE_HOSTS.\n"};
+                    "The dashboard does not know this host name. Use the address that Paceline has "
+                    "printed, or list the name in PACELINE_DASHBOARD_HOSTS.\n"};
   }
   if (request.origin && !is_own_origin(*request.origin, request.host))
-    return Response{403, "Other web pages may not use this page.\n"};
+    return Response{403, "Other web pages may not use this dashboard.\n"};
   if (!has_token(request, rules.token) && !has_token(request, rules.action_token)) {
-    return Response{401,
-                    "The page needs its token. Use the whole address that Paceline has printed, "
-                    "or type `paceline watch` for a new one.\n"};
+    return Response{
+        401,
+        "The dashboard needs its token. Use the whole address that Paceline has printed, "
+        "or type `paceline watch` for a new one.\n"};
   }
   return std::nullopt;
 }

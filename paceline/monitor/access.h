@@ -7,7 +7,7 @@
 
 #include "paceline/monitor/http.h"
 
-// These functions decide who may read the page. They are pure.
+// These functions decide who may read the dashboard. They are pure.
 namespace paceline::monitor {
 
 struct AccessRules {
@@ -18,12 +18,12 @@ struct AccessRules {
   // Host may be any IP address. Nobody can rebind one, and a container does not know all of its
   // own.
   bool accepts_any_address = false;
-  std::string action_token = {};  // A second token, which also lets the page save and stop.
+  std::string action_token = {};  // A second token, which also lets the dashboard save and stop.
 };
 
 // Returns the response that refuses the request, or null if the request may pass.
 std::optional<Response> refusal_of(const Request& request, const AccessRules& rules);
-// Notebooks and Prometheus know the first token, and each token travels in plain text. So only a
+// Notebooks and Prometheus know the first token, and each token is sent in plain text. So only a
 // local request with the action token may save or stop the run.
 bool may_act(const Request& request, const AccessRules& rules);
 

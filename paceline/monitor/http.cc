@@ -48,7 +48,7 @@ std::string header_of(const Response& response) {
   header.set("X-Content-Type-Options", "nosniff");
   header.set("Referrer-Policy", "no-referrer");
   header.set("Cross-Origin-Resource-Policy", "same-origin");
-  // The page has the rest of its policy inside, because a report needs it too.
+  // The dashboard has the rest of its policy inside, because a report needs it too.
   header.set("Content-Security-Policy", "frame-ancestors 'none'");
   if (response.status == 401) header.set(http::field::www_authenticate, "Bearer");
   std::ostringstream text;
@@ -74,11 +74,11 @@ class Connection : public std::enable_shared_from_this<Connection> {
 
   void start() {
     close_after(kReadTimeout);
-    http::async_read(socket_, input_, parser_,
-                     [self = shared_from_this()](const error_code& error, std::size_t) {
-                       self->write(error ? Response{400, "This is no valid request.\n"}
-                                         : self->handle_(self->request()));
-                     });
+    http::async_read(
+        socket_, input_, parser_,
+        [self = shared_from_this()](const error_code& error, std::size_t) {
+          self->write(error ? Response{400, "Invalid request.\n"} : self->handle_(self->request()));
+        });
   }
   void close_after(std::chrono::seconds time) {
     deadline_.expires_after(time);
@@ -213,10 +213,10 @@ Result<std::unique_ptr<HttpServer>> HttpServer::open(const net::Address& address
   try {
     return std::make_unique<BeastServer>(address, std::move(handle));
   } catch (const boost::system::system_error& error) {
-    return fail(
-        Code::Refused,
-        cat("the page cannot listen at ", net::to_string(address), ": ", error.code().message()),
-        "choose an address of this machine and a free port, or add --page off");
+    return fail(Code::Refused,
+                cat("the dashboard cannot listen at ", net::to_string(address), ": ",
+                    error.code().message()),
+                "choose an address of this machine and a free port, or add --dashboard off");
   }
 }
 

@@ -20,7 +20,8 @@ using report::Json;
 
 namespace {
 
-// Time for which a page counts as open, and end() waits for it. A page asks once a second.
+// Time for which a dashboard counts as open, and end() waits for it. A dashboard asks once a
+// second.
 constexpr auto kPageTimeout = std::chrono::seconds(3);
 constexpr auto kPageInterval = std::chrono::milliseconds(1200);
 
@@ -99,7 +100,7 @@ void Monitor::end(const std::string& problem) {
   has_ended_ = true;
   if (!problem.empty()) problems_.push_back(problem);
   if (!asked_at_ || now - *asked_at_ > kPageTimeout) return;
-  // After the first page has asked, others may still follow.
+  // After the first dashboard has asked, others may still follow.
   const auto until = [&]() PACELINE_REQUIRES(mutex_) {
     return *asked_at_ < now ? now + kPageTimeout : now + kPageInterval;
   };

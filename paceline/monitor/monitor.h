@@ -23,12 +23,13 @@ namespace paceline::monitor {
 struct PageOptions {
   net::Address address = {.host = "127.0.0.1"};  // Port 0 means any free port.
   std::string token = {};                        // An empty token means a random one.
-  std::vector<std::string> hosts = {};           // Further host names of the page.
+  std::vector<std::string> hosts = {};           // Further host names of the dashboard.
 };
 
-// A Monitor folds a run's frames into a history, serves the page, and writes the history into the
-// run's folder (ADR 17). It lives as long as the command that the user typed. So the page keeps its
-// address and its curves when the coordinator dies, and when this machine becomes the leader.
+// A Monitor folds a run's frames into a history, serves the dashboard, and writes the history into
+// the run's folder (ADR 17). It lives as long as the command that the user typed. So the dashboard
+// keeps its address and its curves when the coordinator dies, and when this machine becomes the
+// leader.
 //
 // Its threads get no signals, and children do not inherit its sockets.
 class Monitor {
@@ -39,11 +40,11 @@ class Monitor {
 
   // ---- Only the command's main thread calls these. ----
 
-  // Opens the page, and returns its address with the token. Call it at most once.
+  // Opens the dashboard, and returns its address with the token. Call it at most once.
   Result<std::string> serve(PageOptions options);
   const std::string& action_token() const { return rules_.action_token; }
 
-  // Only the first machine has the owner's key, so only its page offers to save and to stop.
+  // Only the first machine has the owner's key, so only its dashboard offers to save and to stop.
   enum class Machine : std::uint8_t { First, Other };
   // Keeps the history in this folder from now on. `config` is the run's configuration as TOML.
   void open_folder(const store::RunFolder& folder, const std::string& config, Machine machine)
@@ -53,10 +54,10 @@ class Monitor {
   // Shows what another process has written into this folder.
   void read_folder(const store::RunFolder& folder) PACELINE_EXCLUDES(mutex_);
 
-  // The page shows this summary, until another folder is opened.
+  // The dashboard shows this summary, until another folder is opened.
   void set_summary(const report::Json& summary) PACELINE_EXCLUDES(mutex_);
-  // Marks the run as ended. If a page is open, it waits a few seconds until the page knows that.
-  // The page shows `problem` above the run.
+  // Marks the run as ended. If a dashboard is open, it waits a few seconds until the dashboard
+  // knows that. The dashboard shows `problem` above the run.
   void end(const std::string& problem = {}) PACELINE_EXCLUDES(mutex_);
 
   // ---- Any thread may call these. ----
@@ -93,7 +94,7 @@ class Monitor {
   // The run as text, for the same `since`. Empty after each change.
   std::string cached_ PACELINE_GUARDED_BY(mutex_);
   std::optional<double> cached_since_ PACELINE_GUARDED_BY(mutex_);
-  std::optional<Steady::time_point> asked_at_ PACELINE_GUARDED_BY(mutex_);  // by a page
+  std::optional<Steady::time_point> asked_at_ PACELINE_GUARDED_BY(mutex_);  // by a dashboard
   Condition asked_;
   // Set while the run lasts, on its first machine.
   std::optional<store::RunFolder> owned_ PACELINE_GUARDED_BY(mutex_);

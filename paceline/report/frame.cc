@@ -50,7 +50,7 @@ std::span<const T> newest_of(const std::vector<T>& all, std::size_t max_count) {
   return std::span(all).last(std::min(all.size(), max_count));
 }
 
-// JSON has no infinity and no NaN, so these travel as "inf", "-inf" and "nan".
+// JSON has no infinity and no NaN, so these are sent as "inf", "-inf" and "nan".
 Json metric_json(double value) {
   if (std::isfinite(value)) return value;
   return std::isnan(value) ? "nan" : value > 0 ? "inf" : "-inf";

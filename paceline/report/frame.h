@@ -9,12 +9,12 @@
 
 #include "paceline/report/json_field.h"
 
-// A run describes itself in frames, twice a second. The page, the terminal, TensorBoard and
+// A run describes itself in frames, twice a second. The dashboard, the terminal, TensorBoard and
 // Prometheus show nothing else, so they agree (ADR 17). All times are seconds since the first step
 // under the run's present leader.
 namespace paceline::report {
 
-// What a worker does at a given moment. A worker that sits out waits. A worker is late from the
+// What a worker does at a given moment. A worker that is idle waits. A worker is late from the
 // moment at which the run goes on without it.
 enum class WorkerState : std::uint8_t { Computing, Sending, Waiting, Away, Late, CatchingUp };
 inline constexpr std::size_t kWorkerStates = 6;
@@ -69,7 +69,7 @@ inline constexpr std::size_t kMaxPointName = 128;  // bytes
 // No run lasts 300 years. Larger times are damaged.
 inline constexpr double kMaxSeconds = 1e10;
 
-// Rounds to the 0.1 ms that the page's data have.
+// Rounds to the 0.1 ms that the dashboard's data have.
 inline double round_seconds(double seconds) { return std::round(seconds * 1e4) / 1e4; }
 
 // Leaves out the oldest points and spans above the limits. The result's dump() never throws.

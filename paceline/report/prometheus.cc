@@ -71,28 +71,28 @@ constexpr ExportedField kRunTotals[] = {
     {"checkpoints", "checkpoints_total", "Checkpoints that the run has written."},
     {"repeated_steps", "repeated_steps_total", "Steps that the run has aborted and repeated."},
     {"total_steps", "planned_steps", "Number of optimizer steps after which the run ends."},
-    {"progress", "progress_ratio", "The part of the run that is done."},
-    {"speedup", "speedup_ratio", "The time of the fastest machine alone over the run's time."},
+    {"progress", "progress_ratio", "Completed fraction of the run."},
+    {"speedup", "speedup_ratio", "Speed-up over the fastest machine alone."},
 };
 constexpr ExportedField kRunGauges[] = {
-    {"samples_per_second", "samples_per_second", "The run's recent speed."},
+    {"samples_per_second", "samples_per_second", "Recent throughput of the run."},
     {"seconds_left", "remaining_seconds", "Estimated time until the run ends."},
     {"checkpoint_age_seconds", "checkpoint_age_seconds", "Time since the last checkpoint."},
 };
 constexpr ExportedField kWorkerFields[] = {
     {"steps", "worker_steps_total", "Steps that the worker has made."},
-    {"samples_per_second", "worker_samples_per_second", "The worker's recent speed."},
-    {"samples_share", "worker_samples_ratio", "The worker's part of all samples so far."},
+    {"samples_per_second", "worker_samples_per_second", "Recent throughput of the worker."},
+    {"samples_share", "worker_samples_ratio", "The worker's share of all samples so far."},
     {"memory_bytes", "worker_memory_used_bytes", "Memory that the worker uses on its device."},
-    {"memory_total_bytes", "worker_memory_limit_bytes", "Memory that the worker's device has."},
+    {"memory_total_bytes", "worker_memory_limit_bytes", "Total memory of the worker's device."},
     {"sent_bytes", "worker_sent_bytes_total", "Bytes that the worker has sent."},
     {"received_bytes", "worker_received_bytes_total", "Bytes that the worker has received."},
-    {"heard_seconds", "worker_silence_seconds", "Time since the run last heard of the worker."},
+    {"heard_seconds", "worker_silence_seconds", "Time since the worker's last message."},
 };
 constexpr ExportedField kLatenessFields[] = {
-    {"stalls", "worker_stalls_total", "Times that the run has gone on without the worker."},
+    {"stalls", "worker_stalls_total", "Times that the run continued without the worker."},
     {"cost_seconds", "worker_stall_cost_seconds_total",
-     "Time that its stalls have held up the run."},
+     "Time by which the worker's stalls delayed the run."},
 };
 
 void export_workers(const Json& status, Exposition& out) {

@@ -18,7 +18,7 @@ namespace {
 
 std::string policy_of(const Json& summary) {
   const std::string policy = text(summary, "policy");
-  return policy.empty() ? "split batches" : policy;
+  return policy.empty() ? "lockstep" : policy;
 }
 
 std::string name_of(const ReportRun& run) {
@@ -49,7 +49,7 @@ std::string shown(const std::optional<double>& value, int digits, std::string_vi
   return value ? cat(fixed(*value, digits), unit) : std::string(kNone);
 }
 std::string percent(const std::optional<double>& share, int digits = 1) {
-  return share ? shown(*share * 100, digits, " %") : std::string(kNone);
+  return share ? shown(*share * 100, digits, "%") : std::string(kNone);
 }
 std::string size(const std::optional<double>& bytes) {
   return bytes ? bytes_text(*bytes) : std::string(kNone);
@@ -70,8 +70,8 @@ std::string each(const Json& values, Show show) {
 }
 std::string whole(const std::optional<double>& value) { return shown(value, 0); }
 
-std::string above(double usual, const std::optional<double>& value) {
-  return value > usual ? whole(value) : "";
+std::string above(double normal, const std::optional<double>& value) {
+  return value > normal ? whole(value) : "";
 }
 
 // The summary counts a step of lockstep as one batch, even if the script accumulates several.
@@ -90,7 +90,7 @@ std::string to_target(const Json& summary) {
   const bool measured = number(summary, "test_accuracy").has_value();
   const bool is_bound = seconds && !text(summary, "target_problem").empty();
   return cat(percent(target), is_bound ? ": at most " : ": ",
-             seconds    ? shown(seconds, 1, " s")
+             seconds    ? shown(seconds, 1, "s")
              : measured ? "not reached"
                         : "never measured");
 }
@@ -141,15 +141,15 @@ struct Row {
 constexpr Row kRows[] = {
     {"run", [](const Json& s) { return text(s, "run"); }},
     {"speed-up", [](const Json& s) { return number(s, "workers") == 1 ? "" : speedup_text(s); }},
-    {"steps as on one machine",
+    {"same as one machine",
      [](const Json& s) -> std::string {
        if (field(s, "mode").is_null() || field(s, "verdict").is_null()) return "";
        std::string verdict = text(s, "verdict");
        if (verdict == "similar" || verdict == "unchecked") return verdict;
        return field(s, "exact") == true ? "yes" : "no";
      }},
-    {"choice", [](const Json& s) { return text(s, "reason"); }},
-    {"end",
+    {"plan", [](const Json& s) { return text(s, "reason"); }},
+    {"exit",
      [](const Json& s) {
        const auto code = number(s, "exit_code");
        return cat(text(s, "exit"), code && *code != 0 ? cat(" (exit code ", whole(code), ")") : "");
@@ -163,12 +163,12 @@ constexpr Row kRows[] = {
     {"test accuracy", accuracy},
     {"test loss", [](const Json& s) { return with_version(s, shown(number(s, "test_loss"), 4)); }},
     {"training loss", [](const Json& s) { return shown(number(s, "train_loss"), 4); }},
-    {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, " s"); }},
-    {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, " s"); }},
+    {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, "s"); }},
+    {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, "s"); }},
     {"samples", [](const Json& s) { return whole(number(s, "samples")); }},
     {"steps", [](const Json& s) { return counts_steps(s) ? whole(number(s, "batches")) : ""; }},
     {"batches", [](const Json& s) { return counts_steps(s) ? "" : whole(number(s, "batches")); }},
-    {"trained again",
+    {"retrained",
      [](const Json& s) {
        const Json& again = field(field(s, "ledger"), "again");
        double all = 0;
@@ -198,9 +198,8 @@ constexpr Row kRows[] = {
        return each(list(s, "share"), [](const auto& share) { return percent(share, 0); });
      }},
     {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); }},
-    {"local steps between two merges",
-     [](const Json& s) { return above(1, number(s, "local_steps")); }},
-    {"waited, by worker",
+    {"local steps per merge", [](const Json& s) { return above(1, number(s, "local_steps")); }},
+    {"waiting, by worker",
      [](const Json& s) {
        return each(list(s, "wait_share"), [](const auto& share) { return percent(share); });
      }},
@@ -215,7 +214,7 @@ constexpr Row kRows[] = {
     {"pushed", [](const Json& s) { return size(number(field(s, "bytes"), "pushed")); }},
     {"pulled", [](const Json& s) { return size(number(field(s, "bytes"), "pulled")); }},
     {"traffic saved", saved_bytes_text},
-    {"left out of files", left_out},
+    {"omitted from files", left_out},
     {"SHA-256 of the model",
      [](const Json& s) {
        const std::string sum = text(s, "param_sha256");
@@ -311,10 +310,10 @@ std::string brief_text(const Json& summary, const std::string& report_file) {
   const ReportRun run{.summary = summary};
   Table table(std::vector<Table::Column>(2));
   for (auto& cells : metric_rows({&run, 1})) {
-    if (heads.contains(cells.front())) table.add(std::move(cells));
+    if (heads.contains(cells.front())) table.add({cells.front() + ":", cells.back()});
   }
   if (!report_file.empty())
-    table.add({"report", cat(report_file, " (`paceline status` prints all metrics)")});
+    table.add({"report:", cat(report_file, " (`paceline status` prints all metrics)")});
   return table.text() + notes_text(summary);
 }
 
@@ -345,7 +344,7 @@ Json page_data(std::span<const ReportRun> runs) {
     entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);
     Json& table = entry["table"] = Json::array();
     for (const auto& cells : rows) {
-      // The page has a table of the machines.
+      // The dashboard has a table of the machines.
       if (run.history.is_object() && cells.front().ends_with(", by worker")) continue;
       if (run.summary.is_object()) table.push_back(Json::array({cells.front(), cells[i + 1]}));
     }

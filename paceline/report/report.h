@@ -21,7 +21,7 @@ struct ReportRun {
 // Reads what the folder has. A file that is missing or damaged counts as empty.
 ReportRun read_run(const store::RunFolder& folder);
 
-// Returns the page's data for runs that have ended (docs/reference/json.md).
+// Returns the dashboard's data for runs that have ended (docs/reference/json.md).
 Json page_data(std::span<const ReportRun> runs);
 
 // Returns the summaries as text for a terminal, with a column for each run.

@@ -52,7 +52,7 @@ TEST(PageDataTest, ARunWithoutHistoryHasItsResultsAndEvaluations) {
   EXPECT_EQ(first.at("config"), "[run]\n");
   EXPECT_EQ(first.at("curves").at("test_accuracy").at("values").back(), 0.889);
   EXPECT_EQ(first.at("curves").at("test_accuracy").at("steps").back(), 48);
-  EXPECT_THAT(first.at("table"), Contains(Json::array({"test accuracy", "88.90 %"})));
+  EXPECT_THAT(first.at("table"), Contains(Json::array({"test accuracy", "88.90%"})));
 }
 
 TEST(PageDataTest, ToleratesADamagedSummary) {
@@ -91,7 +91,7 @@ TEST(ReportTextTest, NamesTheCodeAndWhoWasNotNeeded) {
   coded["bytes"] = {{"pushed", 30}, {"pulled", 70}, {"saved", 0}};
   EXPECT_THAT(text_of(coded), HasSubstr("no bytes"));
   coded["bytes"]["saved"] = 300;
-  EXPECT_THAT(brief_text(coded, ""), HasSubstr("300 B of 400 B in pushes and pulls (75.0 %)"));
+  EXPECT_THAT(brief_text(coded, ""), HasSubstr("300 B of 400 B in pushes and pulls (75.0%)"));
 }
 
 TEST(ReportTextTest, CountsStepsInLockstepAndBatchesUnderAPolicy) {
@@ -105,8 +105,8 @@ TEST(ReportTextTest, CountsStepsInLockstepAndBatchesUnderAPolicy) {
 TEST(ReportTextTest, PutsRunsSideBySide) {
   const std::vector<ReportRun> runs{{summary("bsp"), ""}, {summary("asp"), ""}};
   const std::string text = report_text(runs);
-  for (const char* what : {"bsp", "asp", "88.0 %: 60.3 s", "88.90 %", "1406 · 469",
-                           "0.3 % · 62.0 %", "2 / 6 / 10", "1.3 GB", "2.6 GB"}) {
+  for (const char* what : {"bsp", "asp", "88.0%: 60.3s", "88.90%", "1406 · 469", "0.3% · 62.0%",
+                           "2 / 6 / 10", "1.3 GB", "2.6 GB"}) {
     EXPECT_EQ(count(text, what), 2U) << what;
   }
 }
@@ -114,11 +114,11 @@ TEST(ReportTextTest, PutsRunsSideBySide) {
 TEST(ReportTextTest, SaysWhatWentWrong) {
   Json busy = summary("bsp");
   busy["target_problem"] = "it has skipped versions";
-  EXPECT_THAT(text_of(busy), HasSubstr("88.0 %: at most 60.3 s"));
+  EXPECT_THAT(text_of(busy), HasSubstr("88.0%: at most 60.3s"));
   EXPECT_THAT(brief_text(busy, ""), HasSubstr("! it has skipped versions"));
   Json early = summary("bsp");
   early["seconds_to_target"] = early["test_accuracy"] = nullptr;
-  EXPECT_THAT(text_of(early), HasSubstr("88.0 %: never measured"));
+  EXPECT_THAT(text_of(early), HasSubstr("88.0%: never measured"));
   Json failed = summary("bsp");
   failed["exit"] = "process";
   failed["exit_code"] = 4;
@@ -128,7 +128,7 @@ TEST(ReportTextTest, SaysWhatWentWrong) {
   failed["left_out"] = {{"metrics.jsonl", 0}, {"decisions.jsonl", 12}};
   const std::string text = text_of(failed);
   for (const char* what :
-       {"process (exit code 4)", "88.0 %: not reached", "12 lines of decisions.jsonl",
+       {"process (exit code 4)", "88.0%: not reached", "12 lines of decisions.jsonl",
         "worker 1: killed <by> somebody at 31.4 s, step 517", "server 1: it died; see its log",
         "1 samples from position 96 were skipped: one sample"}) {
     EXPECT_THAT(text, HasSubstr(what));
@@ -136,7 +136,7 @@ TEST(ReportTextTest, SaysWhatWentWrong) {
   EXPECT_THAT(text, Not(HasSubstr("metrics")));
 }
 
-// 75.5 % that belong to another model than the one on the disk are worth less than nothing.
+// 75.5% that belong to another model than the one on the disk are worth less than nothing.
 TEST(ReportTextTest, SaysWhichVersionWasMeasured) {
   Json late = summary("bsp");
   late["saved_version"] = late["evaluated_version"] = 625;
@@ -144,7 +144,7 @@ TEST(ReportTextTest, SaysWhichVersionWasMeasured) {
   late["evaluated_version"] = 438;
   late["evaluation_problem"] = "it died";
   EXPECT_THAT(text_of(late),
-              HasSubstr("88.90 % of version 438, but version 625 was saved; it died"));
+              HasSubstr("88.90% of version 438, but version 625 was saved; it died"));
   late["evaluated_version"] = late["test_accuracy"] = nullptr;
   EXPECT_THAT(text_of(late), HasSubstr("not measured; it died"));
 }
@@ -155,7 +155,7 @@ TEST(ReportTest, TheEndOfTrainLeavesOneLineForTheModelAndHidesNoTrouble) {
   run.erase("failures");
   const std::string brief = brief_text(run, "r.html");
   EXPECT_EQ(split(trim(brief), '\n').size(), 4U) << brief;
-  EXPECT_THAT(brief, HasSubstr("88.90 %"));
+  EXPECT_THAT(brief, HasSubstr("88.90%"));
 }
 
 }  // namespace report_test

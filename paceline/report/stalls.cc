@@ -64,11 +64,11 @@ std::string stalls_text(const Json& training) {
   const std::vector<std::string> substitutes = ranks_with("takeovers");
   const bool take_turns = std::ranges::find_first_of(late, substitutes) != late.end();
   const double seconds = total("late_seconds");  // A stall counts here once it is over.
-  return cat(ranks_text(late), late.size() == 1 ? " was late " : " were late ",
+  return cat(ranks_text(late), " late ",
              total("stalls") == 1 ? "once" : cat(fixed(total("stalls"), 0), " times"),
-             seconds > 0 ? cat(", for ", fixed(seconds, 1), " s in all") : "", "; ",
-             take_turns ? "the others" : ranks_text(substitutes),
-             " took over, which held up the run for ", fixed(total("cost_seconds"), 1), " s");
+             seconds > 0 ? cat(" (", fixed(seconds, 1), "s)") : "", ", ",
+             take_turns ? "the others" : ranks_text(substitutes), " took over, run delayed ",
+             fixed(total("cost_seconds"), 1), "s");
 }
 
 }  // namespace paceline::report

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <cstdint>
 #include <cstdio>
 #include <functional>
 #include <map>
@@ -35,15 +36,15 @@ std::string in_ascii(std::string words) {
 }
 
 std::string whole_percent(double share) {
-  return cat(fixed(100 * std::clamp(share, 0.0, 1.0), 0), " %");
+  return cat(fixed(100 * std::clamp(share, 0.0, 1.0), 0), "%");
 }
 
 std::string rough_duration(double seconds) {
-  if (seconds < 100) return cat(fixed(std::ceil(std::max(seconds, 0.0)), 0), " s");
+  if (seconds < 100) return cat(fixed(std::ceil(std::max(seconds, 0.0)), 0), "s");
   const double minutes = std::round(seconds / 60);
-  if (minutes < 60) return cat(fixed(minutes, 0), " min");
-  if (minutes >= 48 * 60) return cat(fixed(minutes / (24 * 60), 1), " days");
-  return cat(fixed(std::floor(minutes / 60), 0), " h ", fixed(std::fmod(minutes, 60), 0), " min");
+  if (minutes < 60) return cat(fixed(minutes, 0), "m");
+  if (minutes >= 48 * 60) return cat(fixed(minutes / (24 * 60), 1), "d");
+  return cat(fixed(std::floor(minutes / 60), 0), "h ", fixed(std::fmod(minutes, 60), 0), "m");
 }
 
 std::string rate_words(double rate) { return fixed(rate, rate < 1 ? 2 : rate < 10 ? 1 : 0); }
@@ -53,13 +54,14 @@ std::string joined_words(std::vector<std::string> parts, std::string_view betwee
   return join(parts, between);
 }
 
-// Turns "sits_out" into "sits out".
+// Turns a state of the JSON, such as "catching_up", into words.
 std::string state_words(std::string name) {
+  if (name == "sits_out") return "idle";
   std::ranges::replace(name, '_', ' ');
   return name;
 }
 
-// The run shows 100 % only when it is complete.
+// The run shows 100% only when it is complete.
 std::string progress_words(const Json& status) {
   const auto progress = number(status, "progress");
   return progress ? whole_percent(std::floor(100 * *progress + 1e-9) / 100) : "";
@@ -69,12 +71,12 @@ std::string step_words(const Json& status) {
   const auto step = number(status, "step");
   const auto total = number(status, "total_steps");
   if (!step || *step <= 0) return {};
-  return cat("step ", fixed(*step, 0), total ? cat(" of ", fixed(*total, 0)) : "");
+  return cat("step ", fixed(*step, 0), total ? cat("/", fixed(*total, 0)) : "");
 }
 
 std::string time_left_words(const Json& status) {
   const auto left = number(status, "seconds_left");
-  return left && *left > 0 ? cat(rough_duration(*left), " left") : "";
+  return left && *left > 0 ? cat("ETA ", rough_duration(*left)) : "";
 }
 
 std::string metric_words(const Json& status, const char* name) {
@@ -91,10 +93,16 @@ std::string accuracy_words(const Json& status) {
   return of_test.empty() ? metric_words(status, "accuracy") : of_test;
 }
 
-std::string speed_words(const Json& status, std::string_view per_second) {
+std::string speed_words(const Json& status) {
   const auto samples = number(status, "samples_per_second");
   const double rate = samples.value_or(number(status, "steps_per_second").value_or(0));
-  return rate > 0 ? cat(rate_words(rate), samples ? " samples" : " steps", per_second) : "";
+  return rate > 0 ? cat(rate_words(rate), samples ? " samples/s" : " steps/s") : "";
+}
+
+std::string speedup_words(const Json& status) {
+  const auto speedup = number(status, "speedup");
+  if (!speedup || list(status, "workers").size() < 2) return {};
+  return cat("speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2), "x");
 }
 
 // ---- machines ----
@@ -137,7 +145,7 @@ std::string workers_table(const Json& status) {
                {has_samples ? "samples/s" : "steps/s", kRight},
                {"share", kRight},
                {"memory", kRight},
-               {"heard", kRight}});
+               {"last seen", kRight}});
   const auto whole = [](double value) { return fixed(value, 0); };
   for (const Json& worker : list(status, "workers")) {
     const auto cell = [&](const char* name, const auto& words) -> std::string {
@@ -160,7 +168,7 @@ struct WorkerGroup {
   std::size_t workers = 0;
   std::size_t gone = 0;
   std::size_t unready = 0;  // Absent workers that have never made a step.
-  std::size_t sitting_out = 0;
+  std::size_t idle = 0;
   std::size_t late = 0;
   std::size_t catching_up = 0;
   std::optional<double> share = {};  // of all samples so far
@@ -198,7 +206,7 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
     ++group.workers;
     if (field(worker, "present") == false)
       ++(field(worker, "steps") == 0 ? group.unready : group.gone);
-    if (field(worker, "sits_out") == true) ++group.sitting_out;
+    if (field(worker, "sits_out") == true) ++group.idle;
     if (field(worker, "state") == "late") ++group.late;
     if (field(worker, "state") == "catching_up") ++group.catching_up;
     group.has_alert |= alerted.contains(rank);
@@ -213,7 +221,7 @@ std::string absence_words(const WorkerGroup& group) {
   };
   return joined_words(
       {some(group.unready, "not ready", "not ready"), some(group.gone, "away", "away"),
-       some(group.sitting_out, "sits out", "sit out"), some(group.late, "late", "late"),
+       some(group.idle, "idle", "idle"), some(group.late, "late", "late"),
        some(group.catching_up, "catching up", "catching up")},
       ", ");
 }
@@ -277,23 +285,18 @@ std::string block_headline(const Json& status, const Window& window) {
     const std::size_t spare = line.room() - std::min(line.room(), kWordsBehindBar);
     line.add_bar(*progress, std::clamp<std::size_t>(spare, 8, 40), kSgrGreen);
   }
-  line.add_cell(progress_words(status), kSgrBold).add_cell(time_left_words(status));
-  line.add_cell(step_words(status));
+  line.add_cell(progress_words(status), kSgrBold).add_cell(step_words(status));
+  line.add_cell(time_left_words(status));
   const double seconds = number(status, "seconds").value_or(0);
-  if (!progress && seconds > 0) line.add_cell(cat("for ", rough_duration(seconds)));
+  if (!progress && seconds > 0) line.add_cell(cat("elapsed ", rough_duration(seconds)));
   return line.str();
 }
 
 std::string block_metrics(const Json& status, const Window& window) {
   BlockLine line(window);
   line.add_cell(metric_words(status, "loss"), kSgrBold);
-  const auto speedup = number(status, "speedup");
-  if (speedup && list(status, "workers").size() > 1) {
-    line.add_cell(cat("speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2),
-                      window.has_unicode ? "×" : "x"),
-                  kSgrBold);
-  }
-  line.add_cell(accuracy_words(status)).add_cell(speed_words(status, "/s"));
+  line.add_cell(speedup_words(status), kSgrBold);
+  line.add_cell(accuracy_words(status)).add_cell(speed_words(status));
   if (step_words(status).empty()) return line.str();  // The run has not chosen yet.
   const std::string mode = text(status, "mode");
   return line.add_cell(mode.empty() ? text(status, "policy") : cat("mode ", mode), kSgrDim).str();
@@ -329,7 +332,7 @@ std::vector<std::string> block_machines(const Json& status, const Window& window
         {cat(group.name, group.workers > 1 ? cat(" (", group.workers, ")") : ""),
          group.share ? cat(whole_percent(*group.share), " of samples") : "",
          rate && group.gone < group.workers ? cat(rate_words(*rate), "/s") : "",
-         present > 0 ? cat("waits ", whole_percent(group.waiting_seconds / present)) : ""});
+         present > 0 ? cat("waiting ", whole_percent(group.waiting_seconds / present)) : ""});
   }
   for (std::size_t column = 0; column < 4; ++column) {
     align_cells(rows, column, column == 1 || column == 2);
@@ -373,18 +376,23 @@ std::vector<std::string> block_alerts(const Json& status, const Window& window,
 
 // ---- alerts ----
 
-// Returns true if the notice reports the same trouble as the alert, perhaps in other words.
-bool reports_alert(std::string_view notice, const Json& alert) {
+core::Topic topic_of_alert(const Json& alert) {
+  using enum core::Topic::Kind;
   const std::string kind = text(alert, "kind");
+  core::Topic topic;
+  if (kind == "lost") topic.kind = Lost;
+  if (kind == "silent") topic.kind = Silent;
+  if (kind == "checkpoint") topic.kind = Checkpoint;
+  if (const auto rank = number(alert, "rank"); rank >= 0 && rank <= UINT32_MAX)
+    topic.rank = static_cast<std::uint32_t>(*rank);
+  return topic;
+}
+
+// Returns true if a notice repeats the alert's text, or has its topic.
+bool reports_alert(std::string_view notice, core::Topic topic, const Json& alert) {
   const std::string what = text(alert, "text");
-  const auto has = [&](std::string_view words) { return notice.find(words) != notice.npos; };
-  if (!what.empty() && has(what)) return true;
-  if (kind == "checkpoint") return has("without a new checkpoint");
-  // Both begin with the process: "worker 1 on laptop was lost", "coordinator is lost".
-  const std::size_t end = std::min({what.find(" on "), what.find(" was "), what.find(" has ")});
-  if (!notice.starts_with(cat(what.substr(0, end), " "))) return false;
-  if (kind == "silent") return has(" has said nothing ") || has(" has been silent ");
-  return kind == "lost" && (has(" is lost") || has(" is out"));
+  if (!what.empty() && notice.find(what) != notice.npos) return true;
+  return topic.kind != core::Topic::Kind::None && topic == topic_of_alert(alert);
 }
 
 template <typename T>
@@ -411,24 +419,18 @@ std::string progress_line(const Json& status) {
                          absence.empty() ? "" : cat(" (", absence, ")")));
   }
   const std::string step = step_words(status);
-  const std::string speed = speed_words(status, " a second");
+  const std::string speed = speed_words(status);
   if (step.empty() && speed.empty()) return {};
-  return printable(
-      joined_words({joined_words({progress_words(status), step, time_left_words(status),
-                                  metric_words(status, "loss"), accuracy_words(status)},
-                                 ", "),
-                    list(status, "workers").size() > 1 ? speedup_text(status) : "",
-                    joined_words({speed, join(shares)}, ": ")},
-                   "; "));
+  return printable(joined_words(
+      {step, metric_words(status, "loss"), accuracy_words(status), speed, speedup_words(status),
+       time_left_words(status), shares.empty() ? "" : cat("shares ", join(shares))},
+      "  "));
 }
 
 std::string status_report(const Json& status) {
-  const std::string phase = text(status, "phase");
-  std::string report = printable(cat(text(status, "run"), ": ", phase,
-                                     phase == "training" ? " for " : "; it has trained for ",
-                                     rough_duration(number(status, "seconds").value_or(0)))) +
-                       "\n\n";
+  std::string report;
   const auto line = [&](std::string label, std::vector<std::string> parts) {
+    label += ':';
     label.resize(12, ' ');
     const std::string words = joined_words(std::move(parts), ", ");
     if (!words.empty()) report += cat(label, printable(words), "\n");
@@ -443,17 +445,19 @@ std::string status_report(const Json& status) {
     if (share > 0) shares.push_back(cat(state_words(name), " ", whole_percent(*share)));
   }
   const std::optional<double> saved = number(status, "checkpoint_age_seconds");
+  line("run", {text(status, "run")});
+  line("phase", {text(status, "phase")});
+  line("elapsed", {rough_duration(number(status, "seconds").value_or(0))});
   line("progress", {progress_words(status), step_words(status), time_left_words(status)});
-  line("speed", {speed_words(status, " a second"),
-                 list(status, "workers").size() > 1 ? speedup_text(status) : ""});
-  line("choice", {text(status, "reason")});
+  line("speed", {speed_words(status)});
+  line("speed-up", {list(status, "workers").size() > 1 ? speedup_text(status) : ""});
+  line("plan", {text(status, "reason")});
   for (const std::string& remark : remark_lines(status)) line("note", {remark});
   line("metrics", metrics);
   line("time", shares);
   line("advice", {text(status, "advice")});
   line("checkpoint", {saved ? cat(rough_duration(*saved), " ago") : ""});
-  report +=
-      cat(report.ends_with("\n\n") ? "" : "\n", machines_table(status), workers_table(status));
+  report += cat("\n", machines_table(status), workers_table(status));
   if (!list(status, "alerts").empty()) report += "\n";
   for (const std::string& alert : alert_lines(status)) report += cat("! ", printable(alert), "\n");
   return report;
@@ -498,14 +502,14 @@ std::vector<std::string> AlertFilter::news(const Json& status) {
     if (!has_begun_ && field(alert, "active") == false) continue;
     const std::string fix = text(alert, "fix");
     const auto notice = std::ranges::find_if(
-        notices_, [&](const std::string& each) { return reports_alert(each, alert); });
+        notices_, [&](const Notice& each) { return reports_alert(each.text, each.topic, alert); });
     if (notice == notices_.end()) {
       lines.push_back(cat(printable(what), fix.empty() ? "" : "\n  fix: ", printable(fix)));
       // The notice of a loss also says how the run goes on, so it is printed in any case.
       if (text(alert, "kind") != "lost") remember_recent(printed_, alert);
       continue;
     }
-    if (notice->find(fix) == std::string::npos) {
+    if (notice->text.find(fix) == std::string::npos) {
       lines.push_back(
           cat("fix", rank ? cat(" for worker ", fixed(*rank, 0)) : "", ": ", printable(fix)));
     }
@@ -517,14 +521,14 @@ std::vector<std::string> AlertFilter::news(const Json& status) {
   return lines;
 }
 
-bool AlertFilter::admits(const std::string& notice) {
-  const auto alert =
-      std::ranges::find_if(printed_, [&](const Json& each) { return reports_alert(notice, each); });
+bool AlertFilter::admits(const std::string& notice, core::Topic topic) {
+  const auto alert = std::ranges::find_if(
+      printed_, [&](const Json& each) { return reports_alert(notice, topic, each); });
   if (alert != printed_.end()) {
     printed_.erase(alert);
     return false;
   }
-  remember_recent(notices_, notice);
+  remember_recent(notices_, Notice{notice, topic});
   return true;
 }
 

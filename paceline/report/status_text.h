@@ -7,15 +7,15 @@
 #include <string_view>
 #include <vector>
 
+#include "paceline/core/topic.h"
 #include "paceline/report/json_field.h"
 
 // Turns the status of a run into text. A peer may have written the status, so any field may be
 // missing, and no control character of it reaches the text.
 namespace paceline::report {
 
-// Returns a line such as "42 %, step 420 of 1000, 2 min left, loss 0.312; 1.38 times as fast as the
-// fastest machine alone; 682 samples a second: gpubox 71 %, laptop 29 %". It leaves out what is
-// unknown, so it is empty before the first step.
+// Returns a line such as "step 420/1000  loss 0.3120  682 samples/s  speed-up 1.38x  ETA 2m". It
+// omits what is unknown, so it is empty before the first step.
 std::string progress_line(const Json& status);
 
 // Returns what `paceline status` prints.
@@ -28,7 +28,7 @@ struct Window {
   bool has_color = true;
 };
 // Returns the live block of a terminal. The lines are narrower than the window, and take at most
-// half of its rows. `page` is the address of the run's page, or empty.
+// half of its rows. `page` is the address of the run's dashboard, or empty.
 std::vector<std::string> status_block(const Json& status, std::string_view page,
                                       const Window& window);
 
@@ -39,13 +39,18 @@ class AlertFilter {
   // Returns what to print for the alerts that are new in this status.
   std::vector<std::string> news(const Json& status);
   // Returns false if the user has already read this notice as an alert.
-  bool admits(const std::string& notice);
+  bool admits(const std::string& notice, core::Topic topic = {});
 
  private:
+  struct Notice {
+    std::string text;
+    core::Topic topic;
+  };
+
   bool has_begun_ = false;
-  std::set<std::string> known_;      // Keys of the alerts in the last status.
-  std::deque<std::string> notices_;  // Recent notices that have not met their alert yet.
-  std::deque<Json> printed_;         // Recent alerts that have not met their notice yet.
+  std::set<std::string> known_;  // Keys of the alerts in the last status.
+  std::deque<Notice> notices_;   // Recent notices that have not met their alert yet.
+  std::deque<Json> printed_;     // Recent alerts that have not met their notice yet.
 };
 
 }  // namespace paceline::report

@@ -39,16 +39,15 @@ TEST(StatusTextTest, ShowsEachMachine) {
   Json status = status_of_hosts({"gpubox", "gpubox", "gpubox", "laptop"});
   status["workers"][3]["present"] = false;
   status["alerts"] = Json::array({active_alert("lost", 3, "worker 3 is lost", "")});
-  EXPECT_THAT(
-      status_block(status, "http://localhost:1/", kPlainWindow),
-      ElementsAre("paceline training  ########----------  42 %  2 min left  step 420 of 1000",
-                  "  loss 0.3120  speed-up 1.38x  682 samples/s  mode exact",
-                  "  gpubox (3)  ########--  75 % of samples  512/s  waits 10 %",
-                  "  laptop      ###-------  25 % of samples  away", "! worker 3 is lost",
-                  "  http://localhost:1/"));
+  EXPECT_THAT(status_block(status, "http://localhost:1/", kPlainWindow),
+              ElementsAre("paceline training  ########----------  42%  step 420/1000  ETA 2m",
+                          "  loss 0.3120  speed-up 1.38x  682 samples/s  mode exact",
+                          "  gpubox (3)  ########--  75% of samples  512/s  waiting 10%",
+                          "  laptop      ###-------  25% of samples  away", "! worker 3 is lost",
+                          "  http://localhost:1/"));
   EXPECT_EQ(progress_line(status),
-            "42 %, step 420 of 1000, 2 min left, loss 0.3120; 1.38 times as fast as the fastest "
-            "machine alone; 682 samples a second: gpubox 75 %, laptop 25 % (away)");
+            "step 420/1000  loss 0.3120  682 samples/s  speed-up 1.38x  ETA 2m  "
+            "shares gpubox 75%, laptop 25% (away)");
 }
 
 TEST(StatusTextTest, ShowsNothingThatIsUnknown) {
@@ -82,6 +81,7 @@ TEST(StatusTextTest, FitsEachWindowWhateverPeersSend) {
 }
 
 TEST(StatusTextTest, PrintsEachAlertAndItsFixOnce) {
+  using Kind = core::Topic::Kind;
   AlertFilter filter;
   Json status;
   Json& alerts = status["alerts"] = Json::array({active_alert("silent", 0, "long ago", "")});
@@ -89,7 +89,7 @@ TEST(StatusTextTest, PrintsEachAlertAndItsFixOnce) {
   EXPECT_THAT(filter.news(status), IsEmpty());
 
   EXPECT_TRUE(filter.admits("worker 1 drifts. Restart it"));
-  EXPECT_TRUE(filter.admits("worker 2 is lost: it was killed"));
+  EXPECT_TRUE(filter.admits("worker 2 is lost: it was killed", {Kind::Lost, 2}));
   alerts.push_back(active_alert("drift", 1, "worker 1 drifts", "Restart it"));
   alerts.push_back(active_alert("lost", 2, "worker 2 on laptop was lost", "Read its log"));
   alerts.push_back(active_alert("hang", 3, "worker 3 hangs", "Read its stack"));
@@ -98,8 +98,8 @@ TEST(StatusTextTest, PrintsEachAlertAndItsFixOnce) {
   EXPECT_FALSE(filter.admits("worker 3 hangs. Read its stack"));
   alerts.push_back(active_alert("silent", 4, "worker 4 on laptop has stopped answering", ""));
   EXPECT_EQ(filter.news(status).size(), 1U);
-  EXPECT_TRUE(filter.admits("worker 40 has said nothing for 3 s"));
-  EXPECT_FALSE(filter.admits("worker 4 has said nothing for 3 s"));
+  EXPECT_TRUE(filter.admits("worker 40 has said nothing for 3 s", {Kind::Silent, 40}));
+  EXPECT_FALSE(filter.admits("worker 4 has said nothing for 3 s", {Kind::Silent, 4}));
   alerts[2]["text"] = "worker 2 on laptop was killed";
   EXPECT_THAT(filter.news(status), IsEmpty());
 }

@@ -9,6 +9,7 @@
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
 #include "paceline/core/verdict.h"
 #include "paceline/report/json_field.h"
 #include "paceline/report/stalls.h"
@@ -190,7 +191,7 @@ Json alerts_json(const core::RunStats& stats) {
     return {{"kind", to_string(alert.kind)},
             {"rank", rank},
             {"machine", rank < stats.workers.size() ? machine_json(stats.workers[rank]) : Json()},
-            {"text", alert.text},
+            {"text", core::text_with_fix(alert)},
             {"at_seconds", to_seconds(alert.at)}};
   });
 }
@@ -200,9 +201,9 @@ using core::Assessment;
 std::string audits_text(const core::RunStats& stats) {
   const core::AuditStats audits = stats.lockstep ? stats.lockstep->audits : core::AuditStats{};
   if (audits.passed + audits.failed == 0) return "";
-  if (audits.passed == 0 && !audits.shared) return "an audit has kept the steps whole";
+  if (audits.passed == 0 && !audits.shared) return "batches not split after an audit";
   std::string text = cat(audits.passed, audits.passed == 1 ? " audit" : " audits", " passed");
-  if (audits.tolerance >= 0.01) text += cat(" within ", fixed(100 * audits.tolerance, 0), " %");
+  if (audits.tolerance >= 0.01) text += cat(" within ", fixed(100 * audits.tolerance, 0), "%");
   if (audits.failed > 0) text += cat(", ", audits.failed, " failed");
   if (audits.failed == 0 && audits.shared) text += cat(", up to step ", audits.shared->begin);
   return text;
@@ -225,51 +226,58 @@ std::string verdict_text(const Assessment& found, const core::RunStats& stats) {
   using enum Assessment::Verdict;
   const std::string audits = audits_text(stats);
   const std::string aside = audits.empty() ? "" : cat(" (", audits, ")");
-  if (found.verdict == Unchecked)
-    return "unchecked, so perhaps not the result of one machine" + aside;
-  if (found.verdict == Different) return "different from the result of one machine" + aside;
-
-  std::string line = found.verdict == Same ? "same" : "similar";
-  line += ", as far as checked: ";
-  if (samples_owed(stats) == 0U) line += "every step had all its samples, and ";
-  line += audits.empty() ? "this run needed no audit" : audits;
-  if (found.verdict == Similar) line += "; it differs from one machine in " + causes_text(found);
-  return line;
+  if (found.verdict == Unchecked) return "unchecked, may differ from one machine" + aside;
+  if (found.verdict == Different) return "different from one machine" + aside;
+  return cat(found.verdict == Same ? "same as" : "similar to", " one machine, as far as checked (",
+             samples_owed(stats) == 0U ? "no samples missing, " : "",
+             audits.empty() ? "no audit needed" : audits, ")",
+             found.verdict == Similar ? "; differs in " + causes_text(found) : "");
 }
 
-// Returns a line such as "2 workers trained 1200 steps in 45.2 s (shares of the work: 60 %, 40 %)".
-std::string work_text(const core::RunStats& stats, const Json& status) {
-  constexpr std::size_t kMaxShares = 8;
-  const std::size_t workers = stats.workers.size();
+double computed_samples(const core::RunStats& stats) {
   double all = 0;
   for (const core::WorkerStats& worker : stats.workers)
     all += static_cast<double>(worker.applied.samples);
-  // A worker does not count if its share shows as 0 %. It may have taken part only in an audit.
-  const double min_samples = workers <= kMaxShares ? 0.005 * all : 0;
-  std::size_t active = 0;
-  for (const core::WorkerStats& worker : stats.workers) {
-    if (static_cast<double>(worker.applied.samples) > min_samples) ++active;
-  }
+  return all;
+}
+
+constexpr std::size_t kMaxShares = 8;
+
+// A worker does not count if its share shows as 0%. It may have taken part only in an audit.
+std::size_t active_workers(const core::RunStats& stats) {
+  const double min_samples =
+      stats.workers.size() <= kMaxShares ? 0.005 * computed_samples(stats) : 0;
+  return static_cast<std::size_t>(std::ranges::count_if(stats.workers, [&](const auto& worker) {
+    return static_cast<double>(worker.applied.samples) > min_samples;
+  }));
+}
+
+// Returns words such as "1200 in 45.2s, 2 workers". Lockstep counts steps, and a policy batches.
+std::string work_text(const core::RunStats& stats, const Json& status) {
+  const std::size_t workers = stats.workers.size();
+  const std::size_t active = active_workers(stats);
   const core::SampleCounts& counts = stats.samples;
   const auto batches =
       static_cast<double>(counts.applied - std::min(counts.before, counts.applied));
   const double batches_per_step = std::max(1.0, number(status, "batches_per_step").value_or(1));
-  const double seconds = script_seconds(stats);
   // A worker's steps count when its round ends, so a short run may know none.
-  std::string line = cat(active > 0 && active < workers ? cat(active, " of ") : "", workers,
-                         workers == 1 ? " worker" : " workers", " trained ",
-                         fixed(stats.lockstep ? batches / batches_per_step : batches, 0),
-                         stats.lockstep ? " steps in " : " batches in ", fixed(seconds, 1), " s");
-  if (active > 1 && workers <= kMaxShares && all > 0) {
-    std::vector<std::string> shares;
-    for (const core::WorkerStats& worker : stats.workers)
-      shares.push_back(
-          cat(fixed(100 * static_cast<double>(worker.applied.samples) / all, 0), " %"));
-    line += cat(" (shares of the work: ", join(shares), ")");
-  }
-  if (counts.again.all() > 0) line += cat(", and ", counts.again.all(), " again");
-  if (counts.skipped > 0) line += cat(", and skipped ", counts.skipped);
+  std::string line = cat(fixed(stats.lockstep ? batches / batches_per_step : batches, 0), " in ",
+                         fixed(script_seconds(stats), 1), "s, ",
+                         active > 0 && active < workers ? cat(active, " of ") : "", workers,
+                         workers == 1 ? " worker" : " workers");
+  if (counts.again.all() > 0) line += cat(", ", counts.again.all(), " repeated");
+  if (counts.skipped > 0) line += cat(", ", counts.skipped, " skipped");
   return line;
+}
+
+// Returns each worker's share of the samples, such as "60% 40%".
+std::string shares_text(const core::RunStats& stats) {
+  if (active_workers(stats) < 2 || stats.workers.size() > kMaxShares) return {};
+  const double all = computed_samples(stats);
+  std::vector<std::string> shares;
+  for (const core::WorkerStats& worker : stats.workers)
+    shares.push_back(cat(fixed(100 * static_cast<double>(worker.applied.samples) / all, 0), "%"));
+  return join(shares, " ");
 }
 
 // The causes are estimates, so each one gets at most the time that is still unexplained.
@@ -283,15 +291,15 @@ Json time_json(const core::RunTimes& times) {
     left -= seconds;
     lost[name] = seconds;
     const std::string shown = fixed(seconds, 1);
-    if (seconds >= 0.01 * times.run && shown != "0.0") causes.push_back(cat(shown, " s ", words));
+    if (seconds >= 0.01 * times.run && shown != "0.0")
+      causes.push_back(cat(words, " ", shown, "s"));
   };
-  add("start", times.start, "at the start");
-  add("exchange", times.exchange, "in exchanges");
-  add("script", times.script, "in script work that does not divide");
+  add("start", times.start, "start-up");
+  add("exchange", times.exchange, "communication");
+  add("script", times.script, "serial script work");
   add("waiting", left, "waiting");
   const double possible = times.alone / times.ideal;
-  const std::string line =
-      cat("a speed-up of ", fixed(possible, 2), " was possible, but the run lost ", join(causes));
+  const std::string line = cat("ideal speed-up ", fixed(possible, 2), "x; lost to ", join(causes));
   const bool is_poor = possible > 1.005 && times.ideal < kGoodShare * times.run;
   return {{"run_seconds", times.run},
           {"alone_seconds", times.alone},
@@ -403,7 +411,7 @@ std::string speedup_text(const Json& training) {
   const std::optional<double> speedup = number(training, "speedup");
   if (!speedup) return {};
   return cat(learns_as_alone(training) ? "" : "at most ", fixed(*speedup, 2),
-             " times as fast as the fastest machine alone");
+             "x (vs. the fastest machine alone)");
 }
 
 double transferred_bytes(const Json& training) {
@@ -418,7 +426,7 @@ std::string saved_bytes_text(const Json& training) {
   if (*saved <= 0) return "no bytes";
   const double plain = transferred + *saved;
   return cat(bytes_text(*saved), " of ", bytes_text(plain), " in pushes and pulls (",
-             fixed(100 * *saved / plain, 1), " %)");
+             fixed(100 * *saved / plain, 1), "%)");
 }
 
 std::vector<std::string> remark_lines(const Json& training) {
@@ -465,11 +473,13 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
                                        std::size_t room) {
   const Json training = training_json(config, stats);
   const Assessment found = core::assess(stats);
-  std::string work = found.verdict ? work_text(stats, status) : "the run has completed no step";
-  const std::string speedup = speedup_text(training);
-  if (found.verdict && stats.workers.size() > 1 && !speedup.empty()) work += cat(", ", speedup);
   std::vector<std::string> lines;
-  add_line(lines, "training:", work);
+  add_line(lines, stats.lockstep ? "steps:" : "batches:",
+           found.verdict ? work_text(stats, status) : "none completed");
+  if (found.verdict && stats.workers.size() > 1) {
+    add_line(lines, "speed-up:", speedup_text(training));
+    add_line(lines, "shares:", shares_text(stats));
+  }
 
   constexpr std::size_t kVerdictAndModel = 2;
   const auto add_detail = [&](const char* label, const std::string& words) {
@@ -547,8 +557,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.saved.problem);
   out["machines"] = list_of(stats.workers, machine_json);
   out["steps"] = list_of(stats.workers, steps);
-  double computed = 0;
-  for (const auto& worker : stats.workers) computed += static_cast<double>(worker.applied.samples);
+  const double computed = computed_samples(stats);
   const auto share = [&](const core::WorkerStats& worker) {
     return computed > 0 ? Json(static_cast<double>(worker.applied.samples) / computed) : Json();
   };
@@ -589,13 +598,13 @@ Result<Json> read_summary(const store::RunFolder& run) {
     Error error = text.error();
     if (error.code == Code::NotFound) {
       error.what = cat("run ", run.name(), " has no summary");
-      error.fix = "it goes on, or was killed; `paceline watch` shows its page";
+      error.fix = "it is still running, or was killed; `paceline watch` shows its dashboard";
     }
     return fail(std::move(error));
   }
   Json summary = parse_json_or_null(*text, kLocalJson);
   if (!summary.is_object() || !summary.contains("run") || !summary.contains("policy")) {
-    return fail(Code::Corruption, "this is no summary of a run", "was the file cut short?",
+    return fail(Code::Corruption, "invalid run summary", "is the file truncated?",
                 run.summary().string());
   }
   return summary;

@@ -216,10 +216,10 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   stats.workers = {{.timing = {.step_seconds = 1.6, .side_seconds = 4, .run_seconds = 15}},
                    {.timing = {.step_seconds = 0.8}}};
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
-            "at most 1.20 times as fast as the fastest machine alone");
+            "at most 1.20x (vs. the fastest machine alone)");
   stats.workers[0].timing.side_seconds = 14;
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
-            "at most 1.50 times as fast as the fastest machine alone")
+            "at most 1.50x (vs. the fastest machine alone)")
       << "speeds of 1 and 1/2 allow no more";
 
   stats.lockstep = {
@@ -244,10 +244,10 @@ TEST(SummaryTest, ListsAlertsAndThenNoLongerCallsTheRunExact) {
                    {.machine = "laptop"}};
   stats.alerts = {{core::AlertKind::Difference, {1}, "other data", 2s}};
   EXPECT_THAT(outcome_lines(script, stats, "m"),
-              testing::ElementsAre("training: 1 of 2 workers trained 640 steps in 10.0 s",
+              testing::ElementsAre("steps:    640 in 10.0s, 1 of 2 workers",
                                    "alerts:   `paceline status` lists 1",
-                                   "verdict:  same, as far as checked: every step had all its "
-                                   "samples, and this run needed no audit",
+                                   "verdict:  same as one machine, as far as checked "
+                                   "(no samples missing, no audit needed)",
                                    "model:    m"));
   stats.workers[1].applied.samples = 1;
 
@@ -272,8 +272,8 @@ TEST(SummaryTest, SaysWhoWasLateAndWhyARunIsNotExact) {
   EXPECT_EQ(training()["stalls"], Json::parse(R"([{"rank": 1, "at_seconds": 2, "step": 7,
       "substitutes": [0], "late_seconds": null, "cost_seconds": 1}])"));
   EXPECT_THAT(remark_lines(training()),
-              testing::ElementsAre("workers 1 and 2 were late 3 times, for 6.0 s in all; worker 0 "
-                                   "took over, which held up the run for 1.3 s"));
+              testing::ElementsAre("workers 1 and 2 late 3 times (6.0s), worker 0 "
+                                   "took over, run delayed 1.3s"));
   stats.workers[1].machine = "gpubox";
   EXPECT_THAT(remark_lines(training()).at(0), testing::StartsWith("workers 1 on gpubox and 2 "));
   stats.workers.clear();
@@ -293,20 +293,19 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   EXPECT_TRUE(training_json(demo(), stats)["verdict"].is_null());
   EXPECT_TRUE(training_json(demo(), stats)["exact"].is_null());
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
-              testing::ElementsAre("training: the run has completed no step", "model:    m"));
+              testing::ElementsAre("steps:    none completed", "model:    m"));
   stats.samples.applied = 8;
   EXPECT_EQ(training_json(demo(), stats)["exact"], false);
   EXPECT_EQ(training_json(demo(), stats)["unchecked"][1]["kind"], "slicing");
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
-              testing::ElementsAre(
-                  "training: 2 workers trained 8 steps in 0.0 s (shares of the work: 75 %, 25 %), "
-                  "at most 1.50 times as fast as the fastest machine alone",
-                  "verdict:  different from the result of one machine", "reason:   it differs",
-                  "doubt:    it may count. Do that", "doubt:    why", "model:    m"));
+              testing::ElementsAre("steps:    8 in 0.0s, 2 workers",
+                                   "speed-up: at most 1.50x (vs. the fastest machine alone)",
+                                   "shares:   75% 25%", "verdict:  different from one machine",
+                                   "reason:   it differs", "doubt:    it may count. Do that",
+                                   "doubt:    why", "model:    m"));
   stats.workers[0].applied.samples = 300;
   EXPECT_EQ(outcome_lines(demo(), stats, "m", {{"batches_per_step", 2}}).front(),
-            "training: 1 of 2 workers trained 4 steps in 0.0 s, "
-            "at most 1.50 times as fast as the fastest machine alone");
+            "steps:    4 in 0.0s, 1 of 2 workers");
 }
 
 TEST(SummaryTest, TheVerdictSaysWhatTheRunHasChecked) {
@@ -317,14 +316,14 @@ TEST(SummaryTest, TheVerdictSaysWhatTheRunHasChecked) {
   lockstep.audits.passed = 3;
   EXPECT_EQ(
       verdict(),
-      "verdict:  same, as far as checked: every step had all its samples, and 3 audits passed");
+      "verdict:  same as one machine, as far as checked (no samples missing, 3 audits passed)");
   lockstep.audits.tolerance = 0.09;
   lockstep.differences = {{"rounding", "why"}, {"batch_norm", "why"}};
   EXPECT_EQ(verdict(),
-            "verdict:  similar, as far as checked: every step had all its samples, and 3 audits "
-            "passed within 9 %; it differs from one machine in rounding and batch norm");
+            "verdict:  similar to one machine, as far as checked (no samples missing, 3 audits "
+            "passed within 9%); differs in rounding and batch norm");
   lockstep.backlog = 1;
-  EXPECT_THAT(verdict(), testing::Not(testing::HasSubstr("all its samples")));
+  EXPECT_THAT(verdict(), testing::Not(testing::HasSubstr("no samples missing")));
 }
 
 TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
@@ -333,8 +332,8 @@ TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
   stats.lockstep = {.speedup = 1,
                     .times = {.run = 20, .alone = 20, .ideal = 10, .start = 5, .exchange = 3}};
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
-              testing::Contains("time:     a speed-up of 2.00 was possible, but the run lost 5.0 s "
-                                "at the start, 3.0 s in exchanges, 2.0 s waiting"));
+              testing::Contains("time:     ideal speed-up 2.00x; lost to start-up 5.0s, "
+                                "communication 3.0s, waiting 2.0s"));
   stats.lockstep->times.run = 12;
   const Json time = training_json(demo(), stats)["time"];
   EXPECT_TRUE(time["text"].is_null());
@@ -346,12 +345,12 @@ TEST(SummaryTest, NamesNoLostTimeThatRoundsToZero) {
   stats.lockstep = {.speedup = 1,
                     .times = {.run = 2, .alone = 2, .ideal = 1, .start = 0.93, .exchange = 0.04}};
   EXPECT_EQ(training_json(demo(), stats)["time"]["text"],
-            "a speed-up of 2.00 was possible, but the run lost 0.9 s at the start");
+            "ideal speed-up 2.00x; lost to start-up 0.9s");
   stats.lockstep->times = {.run = 0.08, .alone = 0.08, .ideal = 0.04};
   EXPECT_TRUE(training_json(demo(), stats)["time"]["text"].is_null());
 }
 
-TEST(SummaryTest, ARunWithoutTroubleEndsWithFourLinesAtMost) {
+TEST(SummaryTest, ARunWithoutTroubleEndsWithSixLinesAtMost) {
   core::RunStats stats;
   stats.samples.applied = 8;
   stats.workers = {{.applied = {.samples = 3}}, {.applied = {.samples = 1}}};
@@ -364,11 +363,11 @@ TEST(SummaryTest, ARunWithoutTroubleEndsWithFourLinesAtMost) {
   };
   for (const char* kind : {"batch_norm", "local_steps", "whole_batches", "policy"}) {
     stats.lockstep->differences = {{kind, "why"}};
-    EXPECT_EQ(labels(kClosingLines), "training:time:verdict:model:") << kind;
-    EXPECT_EQ(labels(kClosingLines - 1), "training:verdict:model:") << kind;
+    EXPECT_EQ(labels(kClosingLines), "steps:speed-up:shares:time:verdict:model:") << kind;
+    EXPECT_EQ(labels(kClosingLines - 1), "steps:speed-up:shares:verdict:model:") << kind;
   }
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
-              testing::Contains("verdict:  different from the result of one machine; why"));
+              testing::Contains("verdict:  different from one machine; why"));
 }
 
 TEST(SummaryTest, IsReadOrItsLackIsExplained) {

@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/events.h"
 #include "paceline/os/self.h"
+#include "paceline/runtime/log_format.h"
 
 namespace paceline::runtime {
 namespace {
@@ -34,8 +35,7 @@ std::string last_log_line(const std::string& path) {
       if (at == At::Traceback) at = At::Exception;
     }
   }
-  const bool is_calm = last.find("Z info ") == 23;  // RunProcess::log() writes this format.
-  return is_calm ? std::string() : last;
+  return has_level(last, core::Level::Info) ? std::string() : last;
 }
 
 // Only these run code of the user, which may print before it becomes a process of the run.

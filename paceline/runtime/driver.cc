@@ -73,7 +73,7 @@ net::Handlers Driver::handlers() {
       .on_log =
           [this](net::LogLevel level, const std::string& text) {
             // Both enums have the same values.
-            effects_.log(static_cast<core::Level>(level), text);
+            effects_.log({static_cast<core::Level>(level), text});
           },
   };
 }
@@ -144,7 +144,7 @@ void Driver::carry_out(core::Send&& send) {
 
 void Driver::carry_out(core::Connect&& connect) {
   if (const auto status = transport_.connect(connect.node, connect.address); !status) {
-    effects_.log(core::Level::Error, to_string(status.error()));
+    effects_.log({core::Level::Error, to_string(status.error())});
   }
 }
 
@@ -208,7 +208,7 @@ void Driver::carry_out(core::MakeInitial&& initial) {
   if (initial_state_) initial_state_->evict(initial_state_->bytes());
 }
 
-void Driver::carry_out(core::Log&& log) { effects_.log(log.level, log.text); }
+void Driver::carry_out(core::Log&& log) { effects_.log(log); }
 
 void Driver::carry_out(core::Record&& record) {
   if (effects_.recorder != nullptr) effects_.recorder->add(record);
@@ -244,7 +244,7 @@ void Driver::carry_out(core::Stop&& stop) {
 }
 
 void Driver::warn(const std::string& trouble) {
-  if (!trouble.empty()) effects_.log(core::Level::Warning, trouble);
+  if (!trouble.empty()) effects_.log({core::Level::Warning, trouble});
 }
 
 void Driver::stop_if_saved() {

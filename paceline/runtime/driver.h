@@ -32,7 +32,7 @@ struct Effects {
   Payload optimizer;                       // A worker's OptimizerStart::vectors.
   core::Evaluation* evaluation = nullptr;  // For the evaluator.
   Recorder* recorder = nullptr;            // For the coordinator.
-  std::function<void(core::Level, const std::string&)> log;
+  std::function<void(const core::Log&)> log;
   // Writes a checkpoint, on a thread of its own. The process ends only after that.
   std::function<Status(const core::Save&)> save;
 };

@@ -134,10 +134,10 @@ fs::path temporary_folder() {
 class Live {
  public:
   Live(NodeId self, Effects effects) : self_(self) {
-    effects.log = [this](core::Level, const std::string& text) {
+    effects.log = [this](const core::Log& log) {
       {
         const MutexLock lock(mutex_);
-        log_ += text + "\n";
+        log_ += log.text + "\n";
       }
       logged_.notify_all();
     };
@@ -442,7 +442,7 @@ TEST(Driver, NothingReentersAndNothingFollowsAStop) {
   {
     Driver driver(loop, {.self = worker_node({0}), .job = "job", .secret = {}}, pool,
                   {.trainer = &source.trainer,
-                   .log = [&](core::Level, const std::string& text) { seen.push_back(text); }});
+                   .log = [&](const core::Log& log) { seen.push_back(log.text); }});
     const core::Stop stop = driver.run([&](Time, const core::Input& input) {
       EXPECT_EQ(depth++, 0);
       core::Outputs outputs;
@@ -468,7 +468,7 @@ TEST(Driver, AGradientThatFailsIsToldWithItsReason) {
   net::Pool pool;
   net::EventLoop loop;
   Driver driver(loop, {.self = worker_node({0}), .job = "job", .secret = {}}, pool,
-                {.trainer = &source.trainer, .log = [](core::Level, const std::string&) {}});
+                {.trainer = &source.trainer, .log = [](const core::Log&) {}});
   const core::Stop stop = driver.run([&](Time, const core::Input& input) {
     core::Outputs outputs;
     if (const auto* computed = std::get_if<core::GradientComputed>(&input)) {
@@ -485,7 +485,7 @@ TEST(Driver, AGradientThatFailsIsToldWithItsReason) {
 struct Bare {
   explicit Bare(NodeId self)
       : driver(loop, {.self = self, .job = "job", .secret = {}}, pool,
-               {.log = [](core::Level, const std::string&) {}}) {}
+               {.log = [](const core::Log&) {}}) {}
   net::Pool pool;
   net::EventLoop loop;
   Driver driver;
@@ -573,7 +573,7 @@ TEST(Driver, AMessageThatNoServerTakesIsNotSentForEver) {
   Driver worker(
       loop,
       {.self = worker_node({0}), .job = "job", .secret = {}, .limits = {.payload_bytes = 100}},
-      pool, {.log = [](core::Level, const std::string&) {}});
+      pool, {.log = [](const core::Log&) {}});
   int links = 0;
   const core::Stop stop = worker.run([&](Time, const core::Input& input) {
     core::Outputs outputs;
@@ -602,7 +602,7 @@ TEST(Driver, TheProcessEndsOnceTheModelIsSaved) {
     net::Pool pool;
     net::EventLoop loop;
     Driver driver(loop, {.self = kCoordinator, .job = "job", .secret = {}}, pool,
-                  {.log = [](core::Level, const std::string&) {},
+                  {.log = [](const core::Log&) {},
                    .save = [&](const core::Save& save) -> Status {
                      disk.get_future().wait();
                      saved = save.checkpoint.version == 7;

@@ -95,8 +95,8 @@ class Host {
     return lease == Time::max() || lease == Time::min() ? lease : lease + slept_;
   }
   Port& port() const { return *membership_.admission.port; }
-  void notice(const std::string& text) const {
-    if (options_.on_notice) options_.on_notice(text);
+  void notice(const std::string& text, core::Topic topic = {}) const {
+    if (options_.on_notice) options_.on_notice(text, topic);
   }
   void detail(NodeId node, const std::string& text) const {
     if (options_.on_detail)
@@ -126,7 +126,7 @@ class Host {
   void carry_out(const agent::Kill& kill) { children_.kill(kill.child); }
   void carry_out(const agent::Tell& tell);
   void carry_out(const agent::Notify& notify) {
-    if (!refusals_.are_quoted_in(notify.text)) notice(notify.text);
+    if (!refusals_.are_quoted_in(notify.text)) notice(notify.text, notify.topic);
   }
   void carry_out(const agent::Reply& reply);
   void carry_out(const agent::FetchCheckpoint& fetch);
@@ -280,7 +280,7 @@ void Host::take(Children::News news) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // The coordinator's own host has shown its warnings already.
-    if (!told->is_relayed || !is_current) notice(view_.with_machines(told->text));
+    if (!told->is_relayed || !is_current) notice(view_.with_machines(told->text), told->topic);
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);

@@ -44,7 +44,7 @@ struct HostOptions {
   std::optional<Admission> admission = {};  // If set, the host joins, and ignores `run`.
   int supervisor = 0;  // Process of os::supervised() with which the host ends, or 0.
   std::chrono::steady_clock::time_point began;
-  std::function<void(const std::string&)> on_notice;       // Shows a text to the user.
+  std::function<void(const std::string&, core::Topic)> on_notice;  // Shows a text to the user.
   std::function<void(const std::string&)> on_detail = {};  // Gets each start and end of a process.
   // Gets the frames of whichever host leads, so a follower needs no poller.
   std::function<void(const report::Frame&)> on_frame = {};

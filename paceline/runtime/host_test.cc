@@ -128,7 +128,7 @@ class HostTest : public testing::Test {
         };
         options_.supervisor = supervisor;
         options_.began = std::chrono::steady_clock::now();
-        options_.on_notice = [&](const std::string& text) { say_it(text + "\n"); };
+        options_.on_notice = [&](const std::string& text, core::Topic) { say_it(text + "\n"); };
         say_it(cat(getpid(), "\n"));
         const HostResult result = run_host(options_);
         say_it(cat("model '", result.saved.model, "' '", result.saved.problem, "'\n"));

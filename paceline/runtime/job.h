@@ -66,6 +66,7 @@ struct NewFrame {
 struct Notice {
   std::string text;         // For the user.
   bool is_relayed = false;  // A worker repeats a warning of the coordinator.
+  core::Topic topic = {};
 };
 // Paceline refuses this worker. Its host tells the user.
 struct Refusal {

@@ -19,6 +19,7 @@
 #include "paceline/os/self.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/runtime/control.h"
+#include "paceline/runtime/log_format.h"
 #include "paceline/runtime/telemetry.h"
 #include "paceline/runtime/watchdog.h"
 #include "paceline/store/checkpoint.h"
@@ -138,8 +139,7 @@ Status RunProcess::read_job() {
 }
 
 // A line has the time in UTC, the level, host, role and rank. Any thread may call this.
-void RunProcess::log(core::Level level, const std::string& text) {
-  constexpr const char* kLevels[] = {"debug", "info", "warning", "error"};
+void RunProcess::log(core::Level level, const std::string& text, core::Topic topic) {
   if (level == core::Level::Debug) return;
   const auto now = std::chrono::system_clock::now();
   const std::time_t seconds = std::chrono::system_clock::to_time_t(now);
@@ -150,11 +150,12 @@ void RunProcess::log(core::Level level, const std::string& text) {
   const std::string milliseconds =
       std::to_string(1000 + now.time_since_epoch() / std::chrono::milliseconds(1) % 1000).substr(1);
   const std::string line =
-      cat(time, ".", milliseconds, "Z ", kLevels[static_cast<int>(level)], " ", machine_name(), " ",
+      cat(time, ".", milliseconds, "Z", level_field(level), machine_name(), " ",
           to_string(self_.role), " ", self_.index, ": ", printable_lines(text), "\n");
   os::write_all(log_.get(), line);  // in one piece, whoever else writes
   // The user sees the coordinator's warnings.
-  if (self_ == kCoordinator && level == core::Level::Warning) send(Notice{text});
+  if (self_ == kCoordinator && level == core::Level::Warning)
+    send(Notice{.text = text, .topic = topic});
 }
 
 std::function<Status(const core::Save&)> RunProcess::model_cache() {
@@ -207,7 +208,7 @@ void RunProcess::make_driver(Effects effects) {
     options.limits.payload_bytes = protocol::kMaxBucketFloats * sizeof(float);
     options.max_queued_bytes = core::lockstep::kMaxWindow * options.limits.payload_bytes;
   }
-  effects.log = [this](core::Level level, const std::string& text) { log(level, text); };
+  effects.log = [this](const core::Log& line) { log(line.level, line.text, line.topic); };
   driver_.emplace(*loop_, std::move(options), pool_, std::move(effects));
   driver_->every(kTrimPool, [this] { pool_.trim(); });
 }

@@ -112,7 +112,7 @@ class RunProcess {
   int end(const core::Stop& stop);
   void send(const Event& event) { sender_.send(event); }
   void offer(const std::function<std::vector<Event>()>& events) { sender_.offer(events); }
-  void log(core::Level level, const std::string& text);
+  void log(core::Level level, const std::string& text, core::Topic topic = {});
 
  private:
   core::Stop drive(Driver::StepFunction step);

@@ -70,7 +70,7 @@ def test_the_least_possible_follows_from_who_computes_what(paceline):
     code = paceline(*words, "--json").json
     assert (code["numbers_sent"], code["lower_bound"]) == (500, 200)
     text = " ".join(paceline(*words).out.split())
-    assert "this code 500 50.00 % 100.0 % lower bound 200 20.00 % 100.0 %" in text
+    assert "this code 500 50.00% 100.0% lower bound 200 20.00% 100.0%" in text
 
 
 def test_the_assignment_is_drawn(paceline):

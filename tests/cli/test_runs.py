@@ -93,7 +93,7 @@ def test_the_status_of_an_ended_run_is_its_summary(paceline, runs):
     assert shown["run"] == "20260102-000000-asp-1", "the latest, if none is named"
     assert SUMMARY.keys() <= shown.keys() and shown["phase"] == "ended"
     text = paceline("status", runs / "20260101-000000-bsp-1").out
-    for word in ("bsp", "84.6 s", "88.90 %", "66.0 %", "1406", "worker 1: signal at 31.4 s, step 517"):
+    for word in ("bsp", "84.6s", "88.90%", "66.0%", "1406", "worker 1: signal at 31.4 s, step 517"):
         assert word in text
 
 

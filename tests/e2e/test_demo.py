@@ -17,7 +17,7 @@ from conftest import DEADLINE, ENVIRONMENT, ROOT, processes_of, start_script, wa
 def test_the_demo_compares_six_runs_and_kills_a_worker(paceline):
     demo = paceline("demo", "--data", "generated", env={"PATH": ""})
     assert demo.code == 0, demo.err
-    rows = dict(re.findall(r"^(\w.*?) +[\d.]+ s +[\d.]+x +([\d.]+)% ", demo.out, re.M))
+    rows = dict(re.findall(r"^(\w.*?) +[\d.]+s +[\d.]+x +([\d.]+)% ", demo.out, re.M))
     assert list(rows) == ["one fast worker", "BSP", "SSP", "DynamicSSP", "ElasticBSP", "low-rank code, faults"]
     assert min(map(float, rows.values())) > 50  # Guessing gives 10%.
     text = " ".join(demo.out.split())
@@ -45,7 +45,7 @@ def test_the_pytorch_demo_prints_a_row_for_each_way(paceline):
     demo = paceline("demo", "--pytorch", *options, env={"PACELINE_PYTHON": sys.executable})
     assert demo.code == 0, demo.err
     rows = dict(
-        re.findall(r"^(\w[\w ]*?) +[\d.]+ s +([\d.]+) % +(?:[\d.]+ of a possible [\d.]+|unknown: .*)$", demo.out, re.M)
+        re.findall(r"^(\w[\w ]*?) +[\d.]+s +([\d.]+)% +(?:[\d.]+x \(ideal [\d.]+x\)|unknown: .*)$", demo.out, re.M)
     )
     assert list(rows) == ["fastest worker alone", "BSP", "ElasticBSP", "default with faults"]
     assert min(map(float, rows.values())) > 15  # Guessing gives 10 %.

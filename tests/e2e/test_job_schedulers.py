@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 import socket
@@ -108,7 +109,7 @@ def check(done, workers):
     """One run, in which everybody had a share."""
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("all have trained") == 1
-    assert f"{workers} workers trained" in done.stderr
+    assert re.search(rf"paceline: steps: .* {workers} workers", done.stderr)
 
 
 @pytest.mark.full
@@ -271,7 +272,7 @@ def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
         ask("scancel", "--quiet", job)
         print((tmp_path / "log").read_text())
     assert state() == "COMPLETED"
-    assert (tmp_path / "log").read_text().count("3 workers trained") == 2
+    assert len(re.findall(r"paceline: steps: .* 3 workers", (tmp_path / "log").read_text())) == 2
     jobs.check_weights(tmp_path)
 
 

@@ -211,6 +211,6 @@ def test_a_notebook_launches_its_functions(tmp_path, monkeypatch):
     _, trained, broken = (cell.outputs for cell in notebook.cells)
     assert {output.output_type for output in trained} == {"stream"}, trained
     said = "".join(output.text for output in trained)
-    assert "workers: " in said and "2 workers trained 80 steps" in said
+    assert "workers: " in said and re.search(r"steps: +80 in .* 2 workers", said)
     assert broken[-1].ename == "Unavailable"
     assert re.search(r"return RATE / 0.*ZeroDivisionError", broken[-1].evalue, re.DOTALL)

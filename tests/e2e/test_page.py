@@ -162,6 +162,4 @@ def test_the_page_follows_a_run_and_its_report_needs_no_network(tmp_path, browse
     summary.write_text(json.dumps(json.loads(summary.read_text()) | resumed))
     subprocess.run([PACELINE, "report", "latest"], cwd=tmp_path, check=True, timeout=DEADLINE)
     page, _ = open_page(browser, (tmp_path / "report.html").as_uri())
-    assert page.inner_text(".figure:has-text('samples per second') .value") == "150", (
-        "the earlier run's samples do not count"
-    )
+    assert page.inner_text(".figure:has-text('samples/s') .value") == "150", "the earlier run's samples do not count"

@@ -48,8 +48,6 @@ def test_a_resumed_run_keeps_its_verdict_and_ends_with_labelled_lines(tmp_path):
     assert_refusal(done, "train.py:15: paceline.log() got a str")
 
     done, summary = run(tmp_path, options=["--resume", "latest", "-np", 1])
-    assert [line.split()[1] for line in done.stderr.splitlines()[-3:]] == ["training:", "verdict:", "model:"], (
-        done.stderr
-    )
+    assert [line.split()[1] for line in done.stderr.splitlines()[-3:]] == ["steps:", "verdict:", "model:"], done.stderr
     assert "saves its own model, use that one" in done.stderr.splitlines()[-1]
     assert summary["verdict"] == "similar" and "paceline.log" not in done.stderr, done.stderr

@@ -100,7 +100,7 @@ def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
     *_, last = done.stdout.splitlines()
     assert last.startswith("epoch 2: ")
     assert float(last.split()[-1]) > 0.8
-    assert "trained 360 batches" in done.stderr
+    assert "batches:  360 in " in done.stderr
     metrics = json.loads((tmp_path / "runs/latest/metrics.jsonl").read_text().splitlines()[-1])
     with safetensors.safe_open(tmp_path / "runs/latest/checkpoints/final.safetensors", "pt") as file:
         assert (metrics["batches"], metrics["samples"], file.metadata()["batches"]) == (360, None, "360")

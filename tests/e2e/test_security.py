@@ -94,7 +94,7 @@ def test_a_removed_machine_stays_out_and_other_users_learn_no_secret(hosts, tmp_
     run.admit(2)
     run.wait_for_steps(0, [0, 1, 2], 5)
     watch = hosts.start(1, tmp_path / "watch", PACELINE, "watch", run.key)
-    run.wait_for("the page", lambda: "watch the run at" in (tmp_path / "watch/err").read_text())
+    run.wait_for("the page", lambda: "dashboard: http" in (tmp_path / "watch/err").read_text())
     address, token = run.key.split("/")
     owner_key = (run.run_folder(0) / "owner.key").read_text().strip()
     for pid in hosts.pids(0) + hosts.pids(1):

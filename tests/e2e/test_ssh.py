@@ -230,12 +230,12 @@ def test_a_first_machine_without_a_worker_prints_few_lines(project):
     calm_runs.check_lines(said(), project / "runs/latest")
 
 
-def test_all_hosts_that_keep_files_share_the_last_of_four_lines(project):
+def test_all_hosts_that_keep_files_share_the_last_of_six_lines(project):
     (project / "train.py").write_text(SCRIPT.replace("epochs(100_000)", "epochs(1)"))
     first, said = start(project, "box,twin", ODD, "--min-machines", "3", "--exact", "--split-batches", "on")
     assert first.wait(120) == 0, said()
-    lines = said()[said().index("paceline: training:") :].splitlines()
-    assert len(lines) <= 4, said()
+    lines = said()[said().index("paceline: steps:") :].splitlines()
+    assert len(lines) <= 6, said()
     assert re.search(
         "keep download .* of results until you type `paceline fetch`.* below box:/.*, twin:/", lines[-1]
     ), said()

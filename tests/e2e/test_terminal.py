@@ -151,8 +151,8 @@ for epoch in paceline.epochs(1000):
 def test_the_block_shows_a_training_until_ctrl_c(tmp_path):
     (tmp_path / "train.py").write_text(TRAIN)
     block = re.compile(
-        r"^paceline training  [#-]+  \d+ %  .* left  step \d+ of 100000\n  loss 0.2500  .* samples/s.*\n"
-        r"  worker 0 .* 100 % of samples.*\n  http://127.0.0.1:\d+/\?token=\S+\Z",
+        r"^paceline training  [#-]+  \d+%  step \d+/100000  ETA .*\n  loss 0.2500  .* samples/s.*\n"
+        r"  worker 0 .* 100% of samples.*\n  http://127.0.0.1:\d+/\?token=\S+\Z",
         re.M,
     )
     with Shell(tmp_path, columns=100, LANG="C", NO_COLOR="1") as shell:

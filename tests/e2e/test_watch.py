@@ -23,7 +23,7 @@ class Command:
     """A command of `paceline` in the background, and a client of its page."""
 
     def __init__(self, folder, words, environment):
-        self.folder, self.token = folder, environment.get("PACELINE_PAGE_TOKEN")
+        self.folder, self.token = folder, environment.get("PACELINE_DASHBOARD_TOKEN")
         self.log = folder / f"{len(list(folder.glob('*.log')))}.log"
         path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
         with self.log.open("w") as log:
@@ -45,7 +45,7 @@ class Command:
         return wait_for(pattern, look)[1]
 
     def connect(self):
-        url = urllib.parse.urlsplit(self.said(r"watch the run at (.+)\n"))
+        url = urllib.parse.urlsplit(self.said(r"dashboard: (.+)\n"))
         self.token = self.token or subprocess.getoutput(f"cd {self.folder} && echo {url.query.removeprefix('token=')}")
         self.address = (url.hostname, url.port)
         return self
@@ -186,8 +186,8 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
         "on",
         *SLOWLY,
         "train.py",
-        PACELINE_PAGE_TOKEN=token,
-        PACELINE_PAGE_HOSTS="trainer.svc",
+        PACELINE_DASHBOARD_TOKEN=token,
+        PACELINE_DASHBOARD_HOSTS="trainer.svc",
     )
     assert token not in run.log.read_text()
     for host, status in [("10.1.2.3:9090", 200), ("trainer.svc", 200), ("evil.example", 403)]:
@@ -235,16 +235,16 @@ def test_a_wrong_page_is_refused_before_training(paceline, tmp_path):
     path = f"{pathlib.Path(sys.executable).parent}:{os.environ['PATH']}"
     with socket.create_server(("127.0.0.1", 0)) as taken:
         for page, environment, code, words in [
-            ("9090", {}, 2, "--page: '9090' is no HOST:PORT"),
-            (f"127.0.0.1:{taken.getsockname()[1]}", {}, 5, "--page: the page cannot listen at"),
-            ("127.0.0.1:0", {"PACELINE_PAGE_TOKEN": "short"}, 2, "needs 16 or more letters"),
+            ("9090", {}, 2, "--dashboard: expected HOST:PORT, got '9090'"),
+            (f"127.0.0.1:{taken.getsockname()[1]}", {}, 5, "--dashboard: the dashboard cannot listen at"),
+            ("127.0.0.1:0", {"PACELINE_DASHBOARD_TOKEN": "short"}, 2, "needs 16 or more letters"),
             (
                 "127.0.0.1:0",
-                {"PACELINE_PAGE_TOKEN": "a" * 32, "PACELINE_JOIN": "host:1/" + "a" * 32},
+                {"PACELINE_DASHBOARD_TOKEN": "a" * 32, "PACELINE_JOIN": "host:1/" + "a" * 32},
                 2,
                 "not be the join token",
             ),
         ]:
-            done = paceline("run", "--page", page, "train.py", env=environment | {"PATH": path})
+            done = paceline("run", "--dashboard", page, "train.py", env=environment | {"PATH": path})
             assert (done.code, words in done.err) == (code, True), done.err
     assert not (tmp_path / "runs").exists()

@@ -62,7 +62,7 @@ def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(t
     done = run_script(
         script, options=["-np", 2, *FORCE_SHARING, "--step-floor-ms", "100,150", "--exact"], cwd=tmp_path
     )
-    assert done.returncode == 0 and "paceline: training:" in done.stderr, done.stderr
+    assert done.returncode == 0 and "paceline: steps:" in done.stderr, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == 8 + 10 + 8 and all(summary["steps"]) and not summary["failures"], done.stderr
     assert summary["verdict"] == "same"

@@ -79,9 +79,9 @@ def test_tensorboard_and_prometheus_follow_a_run_that_loses_a_worker(tmp_path, o
     began = time.time()
     # The killed worker stays away.
     options = ["-n", "2", "--step-floor-ms", "100", "--set", "cluster.restarts=0", *options]
-    run = start_script("train.py", options=options, cwd=tmp_path, PACELINE_PAGE_TOKEN=TOKEN)
+    run = start_script("train.py", options=options, cwd=tmp_path, PACELINE_DASHBOARD_TOKEN=TOKEN)
     with ended(run):
-        target = found_in(run.stderr, r"watch the run at http://([^/]+)/")
+        target = found_in(run.stderr, r"dashboard: http://([^/]+)/")
         with prometheus(tmp_path, target) as query:
 
             def workers():

@@ -94,7 +94,7 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
     summary = json.loads((project / "runs/latest/summary.json").read_text())
     assert summary["collective_exchanges"] > 0, errors
     assert f"{(project / 'runs/latest').resolve()}/checkpoints/final.safetensors" in errors
-    assert "    paceline join" not in errors and "watch the run" not in errors
+    assert "    paceline join" not in errors and "dashboard: " not in errors
     assert (project / "train.py").stat().st_mtime_ns == written, "only new files come back"
     trained = safetensors.torch.load((project / "out/model.safetensors").read_bytes())
     monkeypatch.chdir(project)

@@ -11,7 +11,7 @@
 namespace paceline::launch {
 namespace {
 
-constexpr const char* kTokenVariable = "PACELINE_PAGE_TOKEN";
+constexpr const char* kTokenVariable = "PACELINE_DASHBOARD_TOKEN";
 
 Status check_page_token(const std::string& token) {
   constexpr std::size_t kShortest = 16;
@@ -20,13 +20,13 @@ Status check_page_token(const std::string& token) {
   constexpr const char* kFix = "make one: openssl rand -hex 16";
   if (token.size() < kShortest || token.find_first_not_of(kLetters) != token.npos) {
     return fail(Code::InvalidArgument,
-                cat("the page's token needs ", kShortest, " or more letters and digits"), kFix,
+                cat("the dashboard's token needs ", kShortest, " or more letters and digits"), kFix,
                 kTokenVariable);
   }
   if (trim(variable(kJoinVariable)).ends_with("/" + token)) {
     return fail(Code::InvalidArgument,
-                "the page's token travels in plain text, so it must not be the join token", kFix,
-                kTokenVariable);
+                "the dashboard's token is sent in plain text, so it must not be the join token",
+                kFix, kTokenVariable);
   }
   return {};
 }
@@ -40,8 +40,9 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   if (page) {
     const auto address = net::parse_tcp_address(*page);
     if (!address) {
-      return fail(Code::InvalidArgument, cat("'", *page, "' is no HOST:PORT"),
-                  "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off", "--page");
+      return fail(Code::InvalidArgument, cat("expected HOST:PORT, got '", *page, "'"),
+                  "write 127.0.0.1:9090 for this machine, 0.0.0.0:9090 for all, or off",
+                  "--dashboard");
     }
     options.address = *address;
   }
@@ -49,10 +50,10 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   if (is_token_given) {
     if (auto ok = check_page_token(options.token); !ok) return fail(ok.error());
   }
-  const std::string hosts = variable("PACELINE_PAGE_HOSTS");
+  const std::string hosts = variable("PACELINE_DASHBOARD_HOSTS");
   for (const std::string_view host : split(hosts, ',')) options.hosts.emplace_back(trim(host));
   auto url = monitor.serve(std::move(options));
-  if (!url && page) return fail_at(url.error(), "--page");
+  if (!url && page) return fail_at(url.error(), "--dashboard");
   if (!url) {
     notify(url.error().what);
     return "";
@@ -69,7 +70,7 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
 void announce_page(std::string url, const std::string& in_log) {
   if (url.empty()) return;
   if (url.ends_with('=')) url += in_log;
-  notify(cat("watch the run at ", url));
+  notify(cat("dashboard: ", url));
   show_page(url);
 }
 

@@ -8,9 +8,9 @@
 
 namespace paceline::launch {
 
-// Opens the page as the option --page and the environment say, and returns the address to show. It
-// is empty if there is no page. Only what the user has named can fail: without the default page,
-// the run warns and trains.
+// Opens the dashboard as the option --dashboard and the environment say, and returns the address to
+// show. It is empty if there is no dashboard. Only what the user has named can fail: without the
+// default dashboard, the run warns and trains.
 Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page);
 // Tells the user that address, unless it is empty. A log gets `in_log` in place of the token.
 void announce_page(std::string url, const std::string& in_log);

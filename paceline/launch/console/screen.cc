@@ -16,7 +16,7 @@ constexpr std::string_view kRestoreCursor = "\0338";
 constexpr std::string_view kEraseBelow = "\033[J";
 constexpr std::string_view kWrapOff = "\033[?7l";
 constexpr std::string_view kWrapOn = "\033[?7h";
-// A notice travels as an "application program command", so it keeps its place in the output.
+// A notice is sent as an "application program command", so it keeps its place in the output.
 constexpr std::string_view kNoticeBegin = "\033_paceline;";
 constexpr char kNoticeEnd = '\a';
 constexpr std::size_t kMaxNoticeBytes = 1U << 16U;

@@ -50,9 +50,9 @@ class Display {
     window_ = {.has_unicode = has_utf8_locale(), .has_color = variable("NO_COLOR").empty()};
   }
 
-  void notify(const std::string& text) {
+  void notify(const std::string& text, core::Topic topic) {
     const std::scoped_lock lock(mutex_);
-    if (alerts_.admits(text)) print_line(text);
+    if (alerts_.admits(text, topic)) print_line(text);
   }
 
   void show_page(const std::string& address) {
@@ -133,7 +133,10 @@ int supervised_with_terminal(const std::function<int(int supervisor)>& run) {
       [&] { relay->start(); });
 }
 
-void notify(const std::string& text) { Display::instance().notify(text); }
+void notify(const std::string& text) { notify_about(text, {}); }
+void notify_about(const std::string& text, core::Topic topic) {
+  Display::instance().notify(text, topic);
+}
 void show_status(const report::Json& status) { Display::instance().show_status(status); }
 void show_page(const std::string& address) { Display::instance().show_page(address); }
 

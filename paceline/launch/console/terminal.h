@@ -3,6 +3,7 @@
 #include <functional>
 #include <string>
 
+#include "paceline/core/topic.h"
 #include "paceline/report/json_field.h"
 
 // `run`, `join` and `train` show their run on standard error. A terminal gets a live block below
@@ -19,9 +20,11 @@ int supervised_with_terminal(const std::function<int(int supervisor)>& run);
 
 // Prints "paceline: TEXT" as a line that stays.
 void notify(const std::string& text);
+// Like notify(), but prints nothing if an alert has already reported the topic.
+void notify_about(const std::string& text, core::Topic topic);
 // Shows the status of a frame, and prints its new alerts.
 void show_status(const report::Json& status);
-// Adds the address of the run's page to the block.
+// Adds the address of the run's dashboard to the block.
 void show_page(const std::string& address);
 
 }  // namespace paceline::launch

@@ -135,7 +135,7 @@ class Chart {
           values: (plot, ticks, i, space, step) => ticks.map((tick) => (isTime ? timeTickText(tick, step, plot.scales.x.max) : tickText(tick, plot.scales.x.max))) },
         { ...axis, size: 48, space: (plot, i, low, high, height) => (height > 150 ? 40 : 22), grid: { stroke: cssValue("line"), width: 1 },
           ...(this.isLog && { splits: (plot, i, low, high) => logTicks(low, high), filter: (plot, ticks) => ticks }),
-          values: (plot, ticks) => ticks.map((tick) => (this.isShare ? `${tickText(100 * tick)} %` : tickText(tick))) },
+          values: (plot, ticks) => ticks.map((tick) => (this.isShare ? `${tickText(100 * tick)}%` : tickText(tick))) },
       ],
       series: [{}, ...this.runs.flatMap((run, i) => this.seriesOf(run, i))],
       hooks: {

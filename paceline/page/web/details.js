@@ -30,7 +30,7 @@ function stalenessCharts(runs) {
         style: `height: ${((100 * (shares[bar] ?? 0)) / largest(shares)).toFixed(1)}%; background: var(--${run.colour})`,
       }))),
     el("div.ends.note", el("span", "0"), el("span", `${bars * width - 1} updates`)));
-  return bars > 1 && [el("h3", "Staleness of the pushes"), el("div.histograms", runs.map((run, i) => all[i].length > 0 && chart(run, all[i])))];
+  return bars > 1 && [el("h3", "Gradient staleness"), el("div.histograms", runs.map((run, i) => all[i].length > 0 && chart(run, all[i])))];
 }
 
 const tableOf = (columns, rows) => el("div.scroll", { tabindex: 0 }, el("table",
@@ -43,12 +43,12 @@ function stallsOf(run, isCompared) {
   const lasts = (stall) => !isOver(run) && run.byRank.get(stall.rank)?.state === "late" && stall === run.stalls.findLast(({ rank }) => rank === stall.rank);
   const reveal = (stall) => laneWindow.reveal(run, stall.seconds, Math.max(stall.late_seconds ?? run.end - stall.seconds, 4 * stall.cost_seconds));
   const columns = [
-    ["At", (stall) => el("button", { title: `Show ${durationText(stall.late_seconds ?? run.end - stall.seconds)} from step ${stall.step} in the lanes`, onclick: () => reveal(stall) }, clockText(stall.seconds))],
+    ["At", (stall) => el("button", { title: `Show ${durationText(stall.late_seconds ?? run.end - stall.seconds)} from step ${stall.step} in the timeline`, onclick: () => reveal(stall) }, clockText(stall.seconds))],
     ["Step", (stall) => countText(stall.step)],
-    ["Who was late", (stall) => run.workerName(stall.rank)],
-    ["For", (stall) => (lasts(stall) ? "still late" : durationText(stall.late_seconds))],
-    ["Who took over", (stall) => names(listOf(stall.substitutes))],
-    ["Held up the run", (stall) => durationText(stall.cost_seconds)],
+    ["Straggler", (stall) => run.workerName(stall.rank)],
+    ["Duration", (stall) => (lasts(stall) ? "still late" : durationText(stall.late_seconds))],
+    ["Taken over by", (stall) => names(listOf(stall.substitutes))],
+    ["Run delayed by", (stall) => durationText(stall.cost_seconds)],
   ];
   return [
     isCompared && el("h3", runName(run)),
@@ -65,9 +65,9 @@ function codeOf(run, isCompared) {
   const columns = [
     ["Largest layers", (layer) => String(layer.name)],
     ["Shape", (layer) => layer.shape.join(" × ")],
-    ["Rank", (layer) => (isNumber(layer.rank) ? countText(layer.rank) : "travels plainly")],
+    ["Rank", (layer) => (isNumber(layer.rank) ? countText(layer.rank) : "uncompressed")],
     ["Gradient", (layer) => bytesText(4 * layer.shape[0] * layer.shape[1])],
-    ["Travels as", (layer) => bytesText(layer.bytes)],
+    ["Bytes sent", (layer) => bytesText(layer.bytes)],
   ];
   return isNumber(saved) && pushed > 0 && [
     isCompared && el("h3", runName(run)),
@@ -99,7 +99,7 @@ function showTime({ runs }) {
     el("div.ends", runName(run), el("span.note", OCCUPATION_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
     timeBar(shares), advice(run));
   const known = runs.filter((run) => run.timeShares());
-  section("time", "Where the time goes", null, known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));
+  section("time", "Time breakdown", null, known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));
 }
 
 function checkpointNote(run, isLive) {
@@ -131,7 +131,7 @@ function lossesOf({ summary }) {
 function showResults({ runs }) {
   const tables = runs.map((run) => new Map(run.table));
   const names = [...new Set(tables.flatMap((table) => [...table.keys()]))];
-  const cell = (table, name) => String(table.get(name) || MISSING).replaceAll(" %", "\u00a0%");
+  const cell = (table, name) => String(table.get(name) || MISSING);
   const losses = runs.flatMap((run) => lossesOf(run).map((text) => el("li", runs.length > 1 && `${run.label}: `, sentence(text))));
   section("results", names.length || losses.length ? "Results" : "Configuration", null,
     names.length > 0 && (runs.length === 1

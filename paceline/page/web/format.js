@@ -15,7 +15,7 @@ const WHOLE_NUMBERS = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const SHORT_NUMBERS = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
 const countText = orMissing((value) => WHOLE_NUMBERS.format(value));
 const plural = (count, noun) => `${countText(count)} ${noun}${count === 1 ? "" : "s"}`;
-const percentText = orMissing((share, digits = 0) => (!digits && share > 0 && share < 0.005 ? "<1 %" : `${(100 * share).toFixed(digits)} %`));
+const percentText = orMissing((share, digits = 0) => (!digits && share > 0 && share < 0.005 ? "<1%" : `${(100 * share).toFixed(digits)}%`));
 
 const numberText = orMissing((value, digits = 4) => {
   const size = Math.abs(value);
@@ -73,6 +73,6 @@ const machineNames = new Set();
 function sentence(text) {
   if (typeof text !== "string" || !text) return null;
   const capitalize = (word) => (machineNames.has(word) ? word : word[0].toUpperCase() + word.slice(1));
-  const whole = text.replace(/^[a-z]+(?= )/, capitalize).replaceAll(" %", "\u00a0%") + (/[.!?]$/.test(text) ? "" : ".");
+  const whole = text.replace(/^[a-z]+(?= )/, capitalize) + (/[.!?]$/.test(text) ? "" : ".");
   return whole.split("`").map((part, i) => (i % 2 ? el("code", part) : part));
 }

@@ -64,7 +64,7 @@ class LaneView {
     fill(this.title, isCompared && runName(run));
     const shares = run.timeShares();
     const [begin, end] = [this.from, this.to].map((seconds) => clockText(seconds, (to - from) / 10));
-    this.canvas.setAttribute("aria-label", `Lanes of ${plural(count, "worker")} from ${begin} to ${end}. `
+    this.canvas.setAttribute("aria-label", `Timeline of ${plural(count, "worker")} from ${begin} to ${end}. `
       + `In the whole run they wait ${percentText(shares?.[WAITING])} of the time.`);
 
     const ctx = prepareCanvas(this.canvas, all, this.bottom + AXIS_HEIGHT);

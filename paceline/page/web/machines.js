@@ -6,7 +6,7 @@ function machineCell(run, worker, isLive) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
   const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
   const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
-  const state = isAbsent(run, worker) ? absence : worker.sits_out ? "sits out" : hasAlert && "see the alert";
+  const state = isAbsent(run, worker) ? absence : worker.sits_out ? "idle" : hasAlert && "see the alert";
   const stall = isLive && !isOver(run) && isBehind(worker) && el("span.note", worker.state.replace("_", " "));
   const name = run.workerName(worker.rank);
   const notes = [!new RegExp(`(#|^worker )${worker.rank}$`).test(name) && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];
@@ -36,7 +36,7 @@ function machineColumns(run, isLive) {
     isNumber(run.field("bytes")?.saved) ? { name: "Pushed", value: (worker) => worker.pushed_bytes, cell: bytesText }
       : { name: "Sent", value: (worker) => worker.sent_bytes, cell: bytesText },
     { name: "Received", value: (worker) => worker.received_bytes, cell: bytesText },
-    isLive && { name: "Last heard", value: (worker) => worker.heard_seconds,
+    isLive && { name: "Last seen", value: (worker) => worker.heard_seconds,
       cell: (seconds) => (seconds + run.staleSeconds < 2 ? "just now" : `${durationText(Math.round(seconds + run.staleSeconds))} ago`) },
   ].filter((column) => column && run.workers.some((worker) => isShown(column.value(worker))));
 }

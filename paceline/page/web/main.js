@@ -43,14 +43,14 @@ async function refresh() {
   try {
     const response = await request(isNumber(since) ? `data?since=${since}` : "data");
     if (response.status === 401 || response.status === 403) {
-      page.trouble = ["The server does not accept this page's token", "Open the whole address that `paceline run` or `paceline watch` has printed."];
+      page.trouble = ["The server does not accept this dashboard's token", "Open the whole address that `paceline run` or `paceline watch` has printed."];
     } else {
       if (!response.ok) throw new Error(response.statusText);
       accept(await response.json());
       page.trouble = null;
     }
   } catch {
-    page.trouble = ["Paceline does not answer", "The page shows the last known state and keeps trying. If the run has ended, `paceline watch` shows it again."];
+    page.trouble = ["Paceline does not answer", "The dashboard shows the last known state and keeps trying. If the run has ended, `paceline watch` shows it again."];
   }
   render();
 }

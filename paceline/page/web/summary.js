@@ -3,10 +3,10 @@
 const SILENT_AFTER_SECONDS = 5;
 const ALERTS_SHOWN = 4;
 const VERDICTS = new Map([
-  ["same", "Same as one machine"], ["similar", "Similar to one machine"], ["unchecked", "Unchecked"], ["different", "Not exact"],
+  ["same", "Same as one machine"], ["similar", "Similar to one machine"], ["unchecked", "Unchecked"], ["different", "Different from one machine"],
 ]);
 const MODE_NAMES = new Map([
-  ["alone", "One worker alone"], ["exact", "Split batches"], ["local", "Local steps"],
+  ["alone", "One worker alone"], ["exact", "Synchronous data-parallel"], ["local", "Local SGD"],
 ]);
 
 const isGrave = (alert) => ["lost", "loss", "checkpoint"].includes(alert.kind);
@@ -39,10 +39,10 @@ function subtitle(run) {
 }
 
 // Shows the units of a text such as "5 min 3 s" smaller than its numbers.
-const bigValue = (text) => el(text === MISSING ? "div.value.missing" : "div.value", text.split(/( [a-z%/]+|×)/).map((part, i) => (i % 2 ? el("small", part) : part)));
+const bigValue = (text) => el(text === MISSING ? "div.value.missing" : "div.value", text.split(/( [a-z/]+|[%×])/).map((part, i) => (i % 2 ? el("small", part) : part)));
 const figure = (name, value, note) => el("div.figure", el("div.label", name), bigValue(value), el("div.note", note));
 
-// Returns the mean samples or batches per second, or NaN. A resumed run's counts include the earlier runs, and its time does not.
+// Returns the mean samples or batches/s, or NaN. A resumed run's counts include the earlier runs, and its time does not.
 function meanRate(summary, unit) {
   const own = summary?.ledger?.before ? 1 - summary.ledger.before / summary.ledger.trained : 1;
   return summary?.[`${unit}_per_second`] ?? (own * (summary?.[unit] ?? NaN)) / summary?.seconds;
@@ -50,9 +50,9 @@ function meanRate(summary, unit) {
 
 function speedFigure(run) {
   const samples = run.summary ? meanRate(run.summary, "samples") : run.status.samples_per_second;
-  if (isNumber(samples)) return figure("Speed", numberText(samples, 3), "samples per second");
+  if (isNumber(samples)) return figure("Throughput", numberText(samples, 3), "samples/s");
   const batches = run.summary ? meanRate(run.summary, "batches") : run.status.steps_per_second;
-  return figure("Speed", numberText(batches, 3), run.field("mode") ? "steps per second" : "batches per second");
+  return figure("Throughput", numberText(batches, 3), run.field("mode") ? "steps/s" : "batches/s");
 }
 
 function runSummary(run, page) {
@@ -79,13 +79,13 @@ function runSummary(run, page) {
     el("div.figures",
       isNumber(speedup) || !hasEnded
         ? figure(!learnsAsAlone && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
-          isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "over the fastest machine alone")
+          isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "vs. the fastest machine alone")
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
         : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),
       hasEnded ? figure("Training time", durationText(time?.run_seconds ?? seconds), isNumber(run.summary?.seconds_to_target) && `target after ${run.summary.target_problem ? "at most " : ""}${durationText(run.summary.seconds_to_target)}`)
-        : figure("Time left", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
-      hasEnded || isCurrent ? speedFigure(run) : figure("Speed", MISSING)),
+        : figure("ETA", isCurrent && isNumber(left) ? durationText(Math.ceil(left)) : MISSING, seconds > 0 && `${durationText(Math.round(seconds))} so far`),
+      hasEnded || isCurrent ? speedFigure(run) : figure("Throughput", MISSING)),
     isNumber(progress) && el("div.progress", { role: "progressbar", "aria-label": "Progress", "aria-valuenow": Math.floor(100 * progress) }, meter(progress)),
     reason && el("p.choice", chips, el("span", sentence(reason))),
     Boolean(time?.text) && el("p.choice", el("span.chip", "Time"), el("span", sentence(time.text))),
@@ -104,7 +104,7 @@ function measureOf(runs) {
   for (const unit of ["samples", "batches"]) {
     const value = (run) => meanRate(run.summary, unit);
     const word = unit === "batches" && runs.every(of("mode")) ? "steps" : unit;
-    if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${word} per second`, sign: 1 };
+    if (runs.every((run) => isNumber(value(run)))) return { value, text: rate, note: `${word}/s`, sign: 1 };
   }
   return { value: (run) => run.seconds, text: durationText, note: "training time", sign: 0 };
 }
@@ -141,7 +141,7 @@ function showNotices(page) {
   const silent = !page.trouble && page.live && page.runs.find(isSilent);
   fill(byId("notices"),
     page.trouble && banner("warn", ...page.trouble),
-    silent && banner("warn", "The coordinator is silent", "The page shows the last known state. It goes on when the coordinator is back.",
+    silent && banner("warn", "The coordinator is silent", "The dashboard shows the last known state. It goes on when the coordinator is back.",
       `for ${durationText(Math.round(silent.staleSeconds))}`),
     page.answer && banner(...page.answer),
     page.problems.map((problem) => banner("warn", String(problem))));

@@ -123,7 +123,8 @@ void Checkpointer::written(const Saved& saved, bool is_periodic) {
     ++stats_.checkpoints.written;
     if (!is_writing()) stats_.checkpoints.newest = {newest_, newest_};
   } else {
-    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
+    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem),
+             {Topic::Kind::Checkpoint});
   }
 }
 

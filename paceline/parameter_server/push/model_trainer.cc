@@ -38,6 +38,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
     result->is_finite = std::ranges::all_of(gradient, [](auto shard) { return is_finite(shard); });
   }
   if (*result->is_finite) return BatchResult{.loss = result->loss};
+  if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
   return fail(Code::InvalidArgument,
               cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),
               "if training has diverged, lower optimizer.lr");

@@ -47,9 +47,9 @@ class PlainEncoder final : public GradientEncoder {
         offset -= open;
       }
     };
-    auto result =
-        trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled, on_final},
-                                 views_of(compute.parameters), gradient);
+    auto result = trainer.compute_gradient(
+        {seed_, compute.begin, compute.count, cancelled, on_final, &computed.failed_loss},
+        views_of(compute.parameters), gradient);
     if (!result) {
       computed.problem = to_string(result.error());
       for (PushPart& part : computed.parts) part = {};

@@ -48,6 +48,8 @@ struct BatchRequest {
   // Becomes true when nobody needs the result. The trainer may then stop with an error.
   const std::atomic<bool>& cancelled;
   OnFinal on_final = {};  // May be empty.
+  // If set, receives the loss of a batch that fails because its gradient is not finite.
+  float* failed_loss = nullptr;
 };
 
 struct BatchResult {

@@ -264,7 +264,7 @@ void Worker::finish_batch() {
     protocol::Progress progress{
         .incarnation = stay_->incarnation,
         .step = computed.step,
-        .loss = computed.loss.value_or(0),
+        .loss = computed.loss.value_or(computed.failed_loss),
         .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
         .problem = std::move(computed.problem),
         .gradients = stay_->gradients};

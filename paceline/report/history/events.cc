@@ -23,7 +23,7 @@ constexpr std::array<EventKind, 7> kEventKinds = {{{"joined", 250},
                                                    {"ended", 10}}};
 constexpr std::size_t kEventTextBytes = 512;
 
-// The measurements in a reason change all the time. That is no new choice, and neither is another
+// The measurements in a reason change all the time. That is not a new plan, and neither is another
 // mode while a worker is late.
 std::string choice_key(const Json& status) {
   std::string reason = text(status, "reason");
@@ -85,7 +85,7 @@ void EventLog::compare(const Json& before, const Json& status, double now, doubl
   // A new coordinator starts without workers, although none has left.
   if (is_starting(status) && (phase_before == "training" || phase_before == "waiting"))
     add_coordinator(last_seconds_);
-  // It is no news that workers are there at the first step, and that they go at the end.
+  // It is not news that workers are there at the first step, and that they go at the end.
   const bool list_grows = number(before, "other_workers") && !number(status, "other_workers");
   if (!is_starting(status))
     compare_workers(status, now,

@@ -12,8 +12,8 @@
 
 namespace paceline::report {
 
-// A History folds a run's frames into what its page shows. Its size has a bound that does not
-// depend on the run's length: it thins out curves and lanes, and keeps only the last spans.
+// A History folds a run's frames into what its dashboard shows. Its size has a bound that does not
+// depend on the run's length: it thins out curves and timelines, and keeps only the last spans.
 class History {
  public:
   // Later metrics get no curve. The training loss always gets one.
@@ -25,8 +25,8 @@ class History {
   // Returns the last frame's status, or null before the first one.
   const Json& status() const;
 
-  // Returns a run as docs/reference/json.md describes it under "The page's data". Of the spans,
-  // barriers and left-out work it has only those that end after `since`.
+  // Returns a run as docs/reference/json.md describes it under "Dashboard data". Of the
+  // spans, barriers and left-out work it has only those that end after `since`.
   Json to_json(std::optional<double> since = {}) const;
   // Reads what to_json() has returned without `since`. Anybody may have written it.
   static Result<History> from_json(const Json& json);

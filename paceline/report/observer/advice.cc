@@ -45,7 +45,7 @@ std::string advice_on_waiting(const Json& status) {
                "` would give them work, but changes the training");
   }
   if (idle > all / 2) {
-    return ", mostly because some sit out: a larger batch would give them work, but changes the "
+    return ", mostly because some are idle: a larger batch would give them work, but changes the "
            "training";
   }
   const Json* const straggler = straggler_of(workers);
@@ -60,19 +60,19 @@ std::string advice_on_waiting(const Json& status) {
       (family == "bsp" || family == "ssp")) {
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
   }
-  return cat(whom, ": they meet less often with a larger batch, which changes the training");
+  return cat(whom, ": they synchronise less often with a larger batch, which changes the training");
 }
 
 }  // namespace
 
 std::string policy_reason(std::string_view policy, bool is_coded) {
   constexpr std::pair<std::string_view, std::string_view> kRules[] = {
-      {"bsp", "all wait for each other before each update"},
+      {"bsp", "the workers synchronise before each update"},
       {"asp", "nobody waits for another worker"},
       {"ssp", "a worker waits when it is too far ahead of the slowest one"},
-      {"dssp", "a worker waits when another worker's gradient would grow too old"},
-      {"elastic_bsp", "fast workers make more steps than slow ones before all meet"},
-      {"ringmaster", "nobody waits, and the servers drop gradients that are too old"},
+      {"dssp", "a worker waits when another worker's gradient would become too stale"},
+      {"elastic_bsp", "fast workers make more steps than slow ones between two barriers"},
+      {"ringmaster", "nobody waits, and the servers drop gradients that are too stale"},
       {"k_sync", "each update takes the first gradients that arrive"},
       {"backup", "nobody waits for the slowest workers"}};
   std::string reason = cat("the workers push their gradients under the policy ", policy);
@@ -94,7 +94,7 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
   const Json& time = field(status, "time");
   if (!time.is_object() || number(status, "seconds") < kMinSeconds) return {};
   const auto share = [&](const char* name) { return number(time, name).value_or(0); };
-  const auto part = [&](const char* name) { return cat(fixed(100 * share(name), 0), " %"); };
+  const auto part = [&](const char* name) { return cat(fixed(100 * share(name), 0), "%"); };
   if (list(status, "workers").size() == 1) {
     return settings.is_script
                ? "One worker trains alone: to add machines, start with `paceline run --open`."
@@ -114,7 +114,7 @@ std::string advice(const Json& status, const AdviceSettings& settings) {
   // A stall also makes the others wait, until they take over.
   if (behind == worst || (share("waiting") == worst && behind > worst / 3)) {
     return cat("Late workers lose ", fixed(100 * behind, 0),
-               " % of all workers' time: check what else uses their machines and their network.");
+               "% of all workers' time: check what else uses their machines and their network.");
   }
   if (share("waiting") == worst) {
     return cat("The workers wait ", part("waiting"), " of the time", advice_on_waiting(status),

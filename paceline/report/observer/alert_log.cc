@@ -17,7 +17,6 @@ bool is_in_run(const core::RunStats& stats, std::size_t rank) {
   return rank < stats.workers.size() && stats.workers[rank].state != core::WorkerStats::State::Out;
 }
 
-// The roles end most of their warnings with a sentence that says what to do.
 StatusAlert alert_of(const core::Alert& warning, double seconds, const core::RunStats& stats) {
   const std::uint32_t rank = warning.worker.value;
   StatusAlert alert{std::string(to_string(warning.kind)), rank, warning.text,
@@ -25,14 +24,7 @@ StatusAlert alert_of(const core::Alert& warning, double seconds, const core::Run
                         ? "Free some memory on that machine, or start fewer workers on it"
                         : cat("Read logs/worker-", rank, ".log on that machine"),
                     to_seconds(warning.at)};
-  if (const std::size_t end = warning.text.rfind(". "); end != std::string::npos) {
-    const std::string last = warning.text.substr(end + 2);
-    for (const char* verb : {"If ", "Check ", "Make ", "Start "}) {
-      if (!last.starts_with(verb)) continue;
-      alert.fix = last;
-      alert.text.resize(end);
-    }
-  }
+  if (!warning.fix.empty()) alert.fix = warning.fix;
   const bool lasts = warning.kind == core::AlertKind::Difference && is_in_run(stats, rank);
   alert.is_active =
       lasts || (stats.phase != core::Phase::Done && seconds - alert.at < kRecentAlert);

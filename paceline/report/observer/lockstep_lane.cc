@@ -73,7 +73,7 @@ class LockstepLane final : public Lane {
   }
 
   void sent(Time now, const protocol::RollCall& call) {
-    // The Abandon of an exact step follows its roll call.
+    // The Abandon of a synchronous step follows its roll call.
     if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
     was_late_ = true;
     begin_recovery(now, LaneEvent::Called, call.round);
@@ -168,8 +168,8 @@ class LockstepLane final : public Lane {
 
   // ---- the parts of a step ----
 
-  // Buckets travel during the backward pass, and a small model has only one. So the last step says
-  // best when the computation ends.
+  // Buckets are sent during the backward pass, and a small model has only one. So the last step
+  // says best when the computation ends.
   Time expected_push(Time now) const { return upload_ > step_ / 20 ? since_ + step_ : now; }
 
   void guess_before_exchange(Time now) {

@@ -53,14 +53,11 @@ double steps_of_all(const core::RunStats& stats) {
   return steps;
 }
 
-// A C++ model names its loss only in words if its gradient is not finite
-// (parameter_server/push/model_trainer).
+// A batch without a gradient is not part of the run's mean loss, so its loss needs its own point.
 std::optional<double> diverged_loss(const protocol::Message& message) {
   const auto* progress = std::get_if<protocol::Progress>(&message);
-  if (progress == nullptr || progress->problem.find("(loss ") == std::string::npos) return {};
-  if (progress->problem.find("nan)") != std::string::npos) return std::nan("");
-  if (progress->problem.find("inf)") != std::string::npos) return HUGE_VAL;
-  return std::nullopt;
+  if (progress == nullptr || progress->problem.empty() || std::isfinite(progress->loss)) return {};
+  return static_cast<double>(progress->loss);
 }
 
 Json finite_or_null(double value) { return std::isfinite(value) ? Json(value) : Json(); }
@@ -200,7 +197,7 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
   if (!stats.training) return;
   applied_.update(seconds, real(stats.samples.applied));
   worker_steps_.update(seconds, steps_of_all(stats));
-  // A jump of `first_step` is no training, so the forecast counts from the run's own start.
+  // A jump of `first_step` is not training, so the forecast counts from the run's own start.
   forecast_.update(seconds, progress.done - real(script_.first_step), real(script_.epoch_steps));
 }
 
@@ -561,7 +558,7 @@ void Observer::watch_network(const Frame& frame, const core::RunStats& stats) {
   } else if (is_steady && computing > 0 && sending > all / 2) {
     alerts_.raise({.kind = "network",
                    .text = cat("the network is the limit: the other machines send and receive ",
-                               fixed(100 * sending / all, 0), " % of the time"),
+                               fixed(100 * sending / all, 0), "% of the time"),
                    .fix = cat("Try ", how_to_send_less(settings_of(stats))),
                    .at = frame.seconds});
   } else if (sending <= all / 3 && cut_off == 0) {

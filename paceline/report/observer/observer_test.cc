@@ -300,8 +300,8 @@ TEST_F(ObserverTest, TheLossAndTheCheckpointsRaiseOneAlertEach) {
   EXPECT_EQ(status("checkpoint_age_seconds"), 3);
 }
 
-TEST_F(ObserverTest, TheLastSentenceOfAWarningIsItsFix) {
-  stats_.alerts = {{core::AlertKind::Hang, {1}, "It hangs. If that is normal, wait", 0s},
+TEST_F(ObserverTest, AnAlertKeepsItsTextAndItsFixApart) {
+  stats_.alerts = {{core::AlertKind::Hang, {1}, "It hangs", 0s, "If that is normal, wait"},
                    {core::AlertKind::Memory, {1}, "It is full. It starts again", 0s}};
   begin_training();
   EXPECT_THAT(active(), ElementsAre("hang", "memory"));
@@ -405,7 +405,7 @@ TEST_F(ObserverTest, AModelInCxxHasCurvesAndProgressWithoutTelemetry) {
   EXPECT_EQ(std::ranges::count(points_, "loss", &Point::name), 20);
   EXPECT_EQ(std::ranges::count(points_, Point{"test_accuracy", 2, 1, 0.9}), 1);
   EXPECT_EQ(std::ranges::count(points_, "samples_per_second", &Point::name), 5);
-  hear(1, protocol::Progress{.problem = "the gradient is not finite (loss -nan); try this"});
+  hear(1, protocol::Progress{.loss = std::nanf(""), .problem = "no gradient"});
   look();
   EXPECT_THAT(active(), ElementsAre("loss"));
 }
@@ -416,14 +416,14 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
     "workers": [{"machine": "gpu", "seconds": {"computing": 18, "sending": 6, "waiting": 36}},
                 {"machine": "laptop", "seconds": {"computing": 54, "sending": 6}}]})");
   EXPECT_THAT(advice(status, {}),
-              HasSubstr("wait 30 % of the time, mostly for laptop: with `--sync elastic_bsp`"));
+              HasSubstr("wait 30% of the time, mostly for laptop: with `--sync elastic_bsp`"));
   status["workers"][0]["sits_out"] = true;
   EXPECT_THAT(advice(status, {}), HasSubstr("sit out"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
   EXPECT_THAT(advice(status, {.has_network = true}), HasSubstr("a faster network"));
   status["mode"] = "exact";
   status["time"] = {{"computing", 0.5}, {"waiting", 0.3}, {"late", 0.2}};
-  EXPECT_THAT(advice(status, {}), HasSubstr("Late workers lose 20 %"));
+  EXPECT_THAT(advice(status, {}), HasSubstr("Late workers lose 20%"));
   status["time"] = {{"computing", 0.9}, {"sending", 0.1}};
   EXPECT_THAT(advice(status, {}), HasSubstr("gain little"));
 }

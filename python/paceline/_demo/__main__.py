@@ -153,15 +153,15 @@ def _speedup(way: Way, seconds: float, seconds_alone: float) -> str:
     speedup = round(seconds_alone / seconds, 1)
     if speedup > round(way.possible_speedup, 1):
         return "unknown: the first run was too slow to compare"
-    return f"{speedup:.1f} of a possible {way.possible_speedup:.1f}"
+    return f"{speedup:.1f}x (ideal {way.possible_speedup:.1f}x)"
 
 
 def _table(curves: dict[str, Curve]) -> str:
     seconds_alone, _ = curves[_WAYS[0].name][-1]
-    rows = [("", "time", "accuracy", "speed-up")]
+    rows = [("method", "time", "test accuracy", "speed-up")]
     for way in _WAYS:
         seconds, accuracy = curves[way.name][-1]
-        rows.append((way.name, f"{seconds:.1f} s", f"{100 * accuracy:.1f} %", _speedup(way, seconds, seconds_alone)))
+        rows.append((way.name, f"{seconds:.1f}s", f"{100 * accuracy:.1f}%", _speedup(way, seconds, seconds_alone)))
     widths = [max(map(len, column)) for column in zip(*rows)]
     return "\n".join(
         "   ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:3], widths[1:3]), row[3]]) for row in rows

@@ -43,12 +43,12 @@ _NOTICE_SECONDS = 10  # Wait for a place after which the user is told.
 _JOIN_SECONDS = 1800  # Default of cluster.join_timeout.
 _ANSWER_SECONDS = 300
 _CHUNK_BYTES = 16 << 20
-_PROGRESS = re.compile(r"^paceline: .* samples a second.*\n", re.MULTILINE)  # All machines print the same.
+_PROGRESS = re.compile(r"^paceline: .* (samples|steps)/s.*\n", re.MULTILINE)  # All machines print the same.
 # The driver lets the machines join, and says itself where their files end up.
 _NOT_SHOWN = re.compile(
     r"paceline: (.*, type:\n +paceline join|the model is on|the script has saved on) .*\n|; the main script .*"
 )
-_RESULT = re.compile(r"paceline: (model:|no steps were left|the model is in).*|^report .*", re.MULTILINE)
+_RESULT = re.compile(r"paceline: (model:|no steps were left|the model is in).*|^report: .*", re.MULTILINE)
 _NEVER_COPIED = {"owner.key", "join-token", "action-token", "__pycache__"}
 _TAIL = 2000  # Characters of a machine's output that an error quotes.
 _MINORITY_SECONDS = 300  # Ray never brings a lost machine back, so the others wait only for a cut network.
@@ -351,7 +351,7 @@ class _Machine:
     def run(self, options: list[str]) -> _State:
         address = _own_host()
         # It would listen on this node's loopback.
-        page = [] if any(option.startswith("--page") for option in options) else ["--page=off"]
+        page = [] if any(option.startswith(("--dashboard", "--page")) for option in options) else ["--page=off"]
         self._start(
             [self._command.name, f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}"
         )

@@ -77,7 +77,8 @@ void Liveness::note(Failure failure) {
   const bool is_news =
       run_.roster.is_remote({failure.node.index}) || failure.cause == FailureCause::Silence;
   run_.out.log(is_news ? Level::Warning : Level::Info,
-               cat(to_string(failure.node), " is out: ", failure.text));
+               cat(to_string(failure.node), " is out: ", failure.text),
+               topic_of(Topic::Kind::Lost, failure.node));
   run_.metrics.count_failure(std::move(failure));
 }
 
@@ -124,8 +125,10 @@ std::vector<WorkerId> Liveness::tick(double bytes) {
     if (member.state == MemberState::Late && silence < kLongestStall) continue;
     if (silence > run_.options.timeouts.silence) found.push_back(worker);
     if (std::exchange(slot.is_named, silence > kNameSilence) || !slot.is_named) continue;
-    run_.out.log(Level::Warning, cat("worker ", worker, " has said nothing for ",
-                                     fixed(to_seconds(now() - slot.heard), 0), " s"));
+    run_.out.log(Level::Warning,
+                 cat("worker ", worker, " has said nothing for ",
+                     fixed(to_seconds(now() - slot.heard), 0), " s"),
+                 topic_of(Topic::Kind::Silent, worker_node(worker)));
   }
   return found;
 }

@@ -108,8 +108,9 @@ bool Repairs::repair(const std::map<WorkerId, Drift>& drifts) {
       run_.out.log(Level::Info, text);
       continue;
     }
-    text += ". If the script changes its weights or gradients at random, pass --split-batches off";
-    raise_alert(run_.metrics.for_alerts(), run_.out, AlertKind::Drift, worker, text);
+    raise_alert(
+        run_.metrics.for_alerts(), run_.out, AlertKind::Drift, worker, text,
+        "If the script changes its weights or gradients at random, pass --split-batches off");
   }
   return needs_copy;
 }

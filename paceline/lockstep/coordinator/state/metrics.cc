@@ -97,7 +97,8 @@ void Metrics::count_checkpoint(const Saved& saved, bool is_final) {
   if (saved.problem.empty()) {
     ++stats_.checkpoints.written;
   } else {
-    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem));
+    out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem),
+             {Topic::Kind::Checkpoint});
   }
 }
 

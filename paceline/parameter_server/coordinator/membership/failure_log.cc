@@ -17,7 +17,8 @@ void FailureLog::note(Failure failure) {
                        failure.cause == FailureCause::Silence ||
                        failure.cause == FailureCause::Late;
   out_.log(is_news ? Level::Warning : Level::Info,
-           cat(to_string(failure.node), " is out: ", failure.text));
+           cat(to_string(failure.node), " is out: ", failure.text),
+           topic_of(Topic::Kind::Lost, failure.node));
   add_failure(stats, std::move(failure));
 }
 

@@ -18,7 +18,7 @@ from paceline._launch.ssh.workspace import Workspace
 # The first machine prints these notices and the progress itself.
 _ROUTINE = re.compile(
     r"paceline: (joined the run |the run has (ended|stopped|failed)|the (model is|script has saved) on |"
-    r"worker \d+ on this machine is the main worker |(.{1,40}, )?step \d+[ ,;]).{0,1000}\n"
+    r"worker \d+ on this machine is the main worker |step \d+[/ ]).{0,1000}\n"
 )
 _MAX_LINE_LETTERS = 1 << 20
 
