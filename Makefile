@@ -16,20 +16,20 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 
 help:
 	@echo "make demo       compare the policies and a gradient code on four heterogeneous workers, without PyTorch: five minutes"
-	@echo "make build      build all programs, optimised: build/release/bin/paceline"
+	@echo "make build      build all programs with optimisation: build/release/bin/paceline"
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
-	@echo "make bench      time real jobs on one machine, under DDP and under Paceline, for README.md; needs root; ARGS=--help says more"
-	@echo "make wheel      build one file in dist/, which pip installs on other machines"
+	@echo "make bench      benchmark Paceline against DDP and one machine, for README.md; needs root; ARGS=--help lists the options"
+	@echo "make wheel      build a wheel in dist/, to install with pip on other machines"
 	@echo "make dist       build and check the source package and the portable wheel of a release; needs micromamba; ARCH=aarch64 for ARM"
 	@echo "make docs       build the documentation site in build/docs"
-	@echo "make pictures   make the pictures of README.md again, from real runs"
+	@echo "make pictures   regenerate the pictures of README.md from real runs"
 	@echo "make test       run unit tests, simulated faults, Python tests and live tests: about 15 minutes after the demo"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
-	@echo "make lint       check format, types and layers"
+	@echo "make lint       check formatting, types and module dependencies"
 	@echo "make format     format the C++ sources"
-	@echo "make tidy       run clang-tidy on what differs from origin/main"
+	@echo "make tidy       run clang-tidy on the files that differ from origin/main"
 	@echo "make fuzz       fuzz each decoder for a minute (SECONDS=600 for ten)"
-	@echo "All of them first install what is missing, with sudo apt-get and pip. See docs/how-to/build.md."
+	@echo "Each target first installs its missing dependencies, with sudo apt-get and pip. See docs/how-to/build.md."
 
 # This builds only the two programs of the demo, and barely optimises them. `make test` adds to the same folder.
 demo:

@@ -1,6 +1,6 @@
 # `make docs` builds the site. tools/docs_site.py adds the files outside docs/ that the pages link to.
 site_name: Paceline
-site_description: Train your PyTorch script on all the machines that you have
+site_description: Fault-tolerant distributed training on heterogeneous machines
 site_dir: build/docs
 strict: true
 use_directory_urls: false
@@ -56,7 +56,7 @@ not_in_nav: |
 nav:
   - Start: index.md
   - how-to/build.md
-  - Speed up my script:
+  - Train with PyTorch:
       - tutorial/fine-tune.md
       - how-to/pytorch.md
       - Six examples: how-to/examples.md
@@ -72,22 +72,22 @@ nav:
       - explanation/time-budget.md
       - explanation/memory.md
       - troubleshooting.md
-  - Study the theses:
+  - Parameter server:
       - tutorial/theses.md
-      - Try it:
+      - Guides:
           - how-to/choose-a-policy.md
           - how-to/choose-a-code.md
           - how-to/tables.md
           - how-to/own-model.md
           - how-to/cpp-library.md
           - tutorial/write-a-policy.md
-      - How it works:
+      - Concepts:
           - explanation/synchronisation.md
           - explanation/gradient-codes.md
           - explanation/low-rank.md
           - explanation/quantization.md
           - explanation/determinism.md
-      - Measurements:
+      - Benchmarks:
           - explanation/speedup.md
           - explanation/learning.md
           - explanation/scaling.md
@@ -110,7 +110,7 @@ nav:
   - Contribute:
       - CONTRIBUTING.md
       - ARCHITECTURE.md
-      - Decisions: adr/index.md
+      - Design decisions: adr/index.md
       - how-to/repeat-a-seed.md
       - how-to/release.md
       - explanation/reports.md
