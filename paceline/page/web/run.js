@@ -1,4 +1,4 @@
-// A Run holds one entry of `runs` (docs/reference/json.md, "The page's data"), and the spans of earlier answers.
+// A Run holds one entry of `runs` (docs/reference/json.md, "Dashboard data"), and the spans of earlier answers.
 
 const OCCUPATIONS = ["computing", "sending", "waiting", "away", "late", "catching_up"];
 const [COMPUTING, SENDING, WAITING, AWAY] = [0, 1, 2, 3];
