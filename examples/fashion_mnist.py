@@ -1,4 +1,4 @@
-"""Classifies pictures, with validation, a learning-rate schedule and checkpoints.
+"""Classifies images, with validation, a learning-rate schedule and checkpoints.
 
 python examples/fashion_mnist.py --epochs 5
 paceline run -np 4 examples/fashion_mnist.py --epochs 5
@@ -17,14 +17,14 @@ import paceline
 
 
 def read(folder, name, header):
-    """One of the published files, as bytes without their header."""
+    """Returns the bytes of one dataset file, without its header."""
     with gzip.open(folder / name) as file:
         return torch.frombuffer(bytearray(file.read()[header:]), dtype=torch.uint8)
 
 
 def load(folder, part):
     images = read(folder, f"{part}-images-idx3-ubyte.gz", 16).view(-1, 784).float()
-    images.div_(255).sub_(0.286).div_(0.353)  # in place: a copy takes longer than the sums
+    images.div_(255).sub_(0.286).div_(0.353)  # in place, because a copy is slower than the arithmetic
     return TensorDataset(images, read(folder, f"{part}-labels-idx1-ubyte.gz", 8).long())
 
 
@@ -74,9 +74,9 @@ def main():
             scheduler.step()
             paceline.log({"loss": loss})
         if paceline.is_main():
-            right = accuracy(model, test)
-            paceline.log({"test_accuracy": right})
-            print(f"epoch {epoch + 1}: {100 * right:.2f} % right", flush=True)
+            test_accuracy = accuracy(model, test)
+            paceline.log({"test_accuracy": test_accuracy})
+            print(f"epoch {epoch + 1}: test accuracy {test_accuracy:.2%}", flush=True)
         state = {"epoch": epoch + 1, "model": model.state_dict(), "optimizer": optimizer.state_dict()}
         paceline.save(state, "fashion_mnist.pt")
 

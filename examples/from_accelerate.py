@@ -1,9 +1,9 @@
-"""A script that was written for Hugging Face's Accelerate, moved to Paceline. It classifies sentences.
+"""A sentence classifier, migrated from Hugging Face Accelerate to Paceline.
 
     python examples/from_accelerate.py
     paceline run -np 2 examples/from_accelerate.py
 
-docs/how-to/examples.md shows what has changed.
+docs/how-to/examples.md shows the changes.
 """
 
 import argparse
@@ -18,7 +18,7 @@ WORDS = 200
 
 
 def sentences(count):
-    """Sentences of random words. Their class says which of the words 0 and 1 comes first."""
+    """Sentences of random words. The label says which of the words 0 and 1 comes first."""
     words = torch.randint(2, WORDS, (count, 16))
     places = torch.stack([torch.randperm(16)[:2] for _ in range(count)])
     rows = torch.arange(count)
@@ -59,8 +59,8 @@ def main():
         if paceline.is_main():
             model.eval()
             with torch.no_grad():
-                right = sum((model(**batch).logits.argmax(-1) == batch["labels"]).sum().item() for batch in test)
-            print(f"epoch {epoch + 1}: {right / 1024:.3f} right", flush=True)
+                correct = sum((model(**batch).logits.argmax(-1) == batch["labels"]).sum().item() for batch in test)
+            print(f"epoch {epoch + 1}: test accuracy {correct / 1024:.1%}", flush=True)
     if paceline.is_main():
         model.save_pretrained("from_accelerate")
 

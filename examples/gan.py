@@ -1,4 +1,4 @@
-"""A generative adversarial network, with two models and two optimizers. It learns to draw points on a circle.
+"""A generative adversarial network, with two models and two optimizers. It learns to generate points on a circle.
 
 python examples/gan.py
 paceline run -np 2 examples/gan.py

@@ -1,16 +1,16 @@
-# One job on a Kubernetes cluster, in which any pod may be evicted.
+# A Kubernetes Job that tolerates the eviction of any pod.
 #
 #   kubectl create secret generic paceline --from-literal=page=$(openssl rand -hex 16)
 #   kubectl apply -f examples/kubernetes.yaml
-#   kubectl port-forward job/paceline 9090       the page is then at http://localhost:9090/?token=PAGE
+#   kubectl port-forward job/paceline 9090       the dashboard is then at http://localhost:9090/?token=TOKEN
 #
-# `kubectl get secret paceline -o jsonpath='{.data.page}' | base64 -d` prints PAGE. The last manifest is for Prometheus.
-# Tests check the schemas, and run the Job's command on simulated hosts. These manifests have never run on a cluster.
+# `kubectl get secret paceline -o jsonpath='{.data.page}' | base64 -d` prints TOKEN. The last manifest is for Prometheus.
+# Tests check the schemas, and run the Job's command on simulated hosts. The manifests are untested on a real cluster.
 #
-# The pods find each other through the volume, and the model ends up there, in runs/latest. The volume must keep the
-# owners of files. If it squashes root, set runAsUser. The log of the pod that begins a run shows the join token.
+# The pods find each other through the volume, and the model is saved there, in runs/latest. The volume must preserve
+# file ownership. If it squashes root, set runAsUser. The log of the pod that starts a run shows the join token.
 #
-# The image has Python, PyTorch, Paceline's wheel, your script and its data.
+# The image must contain Python, PyTorch, Paceline's wheel, your script and its data.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -27,7 +27,7 @@ metadata:
   name: paceline
 spec:
   completionMode: Indexed
-  completions: 3  # Keep both numbers equal to --min-machines, or above it.
+  completions: 3  # Keep both values at or above --min-machines.
   parallelism: 3
   backoffLimit: 12
   podFailurePolicy:  # Evictions and stopped runs do not count as failures.
@@ -46,7 +46,7 @@ spec:
         run: paceline
     spec:
       restartPolicy: Never
-      enableServiceLinks: false  # They would set variables that begin with PACELINE_.
+      enableServiceLinks: false  # Service links would set variables that start with PACELINE_.
       terminationGracePeriodSeconds: 120  # Time to save the model.
       containers:
         - name: train
@@ -55,7 +55,7 @@ spec:
           args: [train.py]
           workingDir: /train
           env:
-            - name: JOB  # With a fixed value, a Job that you delete and apply again goes on too.
+            - name: JOB  # With a fixed value, a Job also resumes if you delete and reapply it.
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['batch.kubernetes.io/controller-uid']
@@ -97,7 +97,7 @@ spec:
           emptyDir:
             medium: Memory
 ---
-# This name resolves to each pod that answers at /healthz.
+# This name resolves to each pod that responds at /healthz.
 apiVersion: v1
 kind: Service
 metadata:
@@ -111,7 +111,7 @@ spec:
       port: 9090
 ---
 # Add this job to your Prometheus. Mount the Secret's key `page` there, as /etc/paceline/page.
-# Each pod reports the whole run, so query with `max without (instance) (...)`, and not with `sum`.
+# Each pod reports the whole run, so query with `max without (instance) (...)`, not with `sum`.
 apiVersion: v1
 kind: ConfigMap
 metadata:

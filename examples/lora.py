@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Fine-tunes a small GPT-2 with LoRA adapters, Hugging Face's Trainer and peft. It needs no line for Paceline.
+"""Fine-tunes a small GPT-2 with LoRA adapters, Hugging Face's Trainer and peft. It has no Paceline code.
 
     python examples/lora.py                          alone
     paceline run -np 2 examples/lora.py              with two workers on this machine
-    paceline run --open examples/lora.py             and on others, as it says
+    paceline run --open examples/lora.py             and on other machines that join
 
-The text is the source of Python's standard library, letter by letter, so nothing is downloaded. With a model of
-yours, replace `GPT2LMHeadModel(config)` by `AutoModelForCausalLM.from_pretrained(...)`.
+The text is the source of Python's standard library, with one token per character, so nothing is downloaded. To use
+your own model, replace `GPT2LMHeadModel(config)` with `AutoModelForCausalLM.from_pretrained(...)`.
 """
 
 import argparse
@@ -17,11 +17,11 @@ import peft
 import torch
 import transformers
 
-LENGTH = 64  # letters of a sample
+LENGTH = 64  # characters per sample
 
 
 def letters(count):
-    """Samples from the standard library: `count` of them."""
+    """Returns `count` samples from the standard library."""
     text = "".join(
         path.read_text(errors="ignore") for path in sorted(pathlib.Path(random.__file__).parent.glob("*.py"))
     )
@@ -60,7 +60,7 @@ def main():
     )
     trainer = transformers.Trainer(model, settings, train_dataset=letters(args.samples))
     trainer.train(resume_from_checkpoint=args.resume)
-    model.save_pretrained("lora")  # Only worker 0 comes here.
+    model.save_pretrained("lora")  # Only the main worker writes.
     print("the adapters are in lora/")
 
 

@@ -1,9 +1,10 @@
 #!/bin/sh
-# A Slurm job that goes on after a requeue. Submit it in a folder that all nodes see:
+# A Slurm job that resumes after a requeue. Submit it from a directory that all nodes share:
 #
 #   sbatch --gpus-per-node=4 examples/slurm.sbatch train.py --epochs 10
 #
-# Each node runs one task, with one worker for each GPU. Ask for about four CPUs for each GPU, because Slurm's default is one in all.
+# Each node runs one task, with one worker per GPU.
+# Request about four CPUs per GPU, because Slurm's default is one per task.
 #SBATCH --nodes=3
 #SBATCH --cpus-per-task=16
 #SBATCH --requeue

@@ -1,4 +1,4 @@
-"""Trains a small GPT, letter by letter. It draws its own random blocks of text, and has no DataLoader.
+"""Trains a small character-level GPT. It samples its own random blocks of text, and has no DataLoader.
 
     python examples/small_gpt.py --steps 400
     paceline run -np 2 examples/small_gpt.py --steps 400

@@ -1,4 +1,4 @@
-"""Lets a language model continue a text. It does not need Paceline."""
+"""Completes a prompt with a language model. It does not need Paceline."""
 
 import argparse
 

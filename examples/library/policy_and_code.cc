@@ -1,4 +1,4 @@
-// Asks a policy when a worker may go on, and decodes a sum of gradients without one worker.
+// Asks a policy when a worker may continue, and decodes a sum of gradients without one worker.
 #include <chrono>
 #include <cstdlib>
 #include <iostream>

@@ -1,4 +1,4 @@
-# A project of its own, against an installed Paceline:
+# A standalone project that builds against an installed Paceline:
 #
 #   cmake -B build -DCMAKE_PREFIX_PATH=/where/paceline/is && cmake --build build
 cmake_minimum_required(VERSION 3.25)

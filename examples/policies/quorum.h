@@ -9,19 +9,19 @@
 
 namespace paceline::sync {
 
-// A quorum barrier (the registry's `backup`): one that does not wait for the last `spare` of the
-// workers. A push that comes after its barrier is dropped, and its worker goes on in the running
+// A quorum barrier (the registry's `backup`): it does not wait for the last `spare` workers.
+// A push that arrives after its barrier is dropped, and its worker continues in the current
 // superstep.
 //
 // Source: Chen et al., "Revisiting Distributed Synchronous SGD", 2016 (arXiv 1604.00981).
-// Deviation: the paper fixes the set of workers. Here they come and go: a push that was complete
-// before its worker left counts at the barrier.
+// Deviation: the paper fixes the set of workers. Here they can join and leave, and a push that
+// completed before its worker left counts at the barrier.
 //
 // Invariants:
-//   (1) an update holds pushes of one superstep, each begun from the version that it began with;
-//   (2) the barrier falls as soon as all but `spare` of those who are in wait at it; also when a
-//       leave makes that true.
-// Cost: O(log n) a push, O(n) a barrier.
+//   (1) an update holds pushes of one superstep, all computed on that superstep's initial weights;
+//   (2) the barrier opens as soon as all but `spare` of the current workers are waiting, even if
+//       that happens because a worker leaves.
+// Cost: O(log n) per push, O(n) per barrier.
 class Quorum final : public PolicyBase {
  public:
   explicit Quorum(std::uint32_t spare) : spare_(spare) {}

@@ -1,4 +1,4 @@
-// Is the contract kept, and how does it compare?
+// Checks the contract of the quorum policy, and compares it with BSP and ASP.
 #include <cstdio>
 #include <ctime>
 #include <memory>
@@ -11,7 +11,7 @@ using namespace paceline;
 
 namespace {
 
-// This program's thread does everything.
+// The program is single-threaded.
 const lab::Machine kMachine{
     .run_all =
         [](std::size_t count, const std::function<void(std::size_t)>& work) {
