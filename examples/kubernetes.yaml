@@ -51,7 +51,7 @@ spec:
       containers:
         - name: train
           image: registry.example.com/train:1
-          command: [paceline, run, --open, --resume, auto, --job, $(JOB), --min-machines, "3", --page, "0.0.0.0:9090"]
+          command: [paceline, run, --open, --resume, auto, --job, $(JOB), --min-machines, "3", --dashboard, "0.0.0.0:9090"]
           args: [train.py]
           workingDir: /train
           env:

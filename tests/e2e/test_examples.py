@@ -53,4 +53,4 @@ def test_a_script_goes_on_from_its_own_checkpoint(tmp_path):
         "fashion_mnist.pt",
         options=["--sync", "elastic_bsp"],
     )
-    assert "epoch 2: 8" in done.stdout and "epoch 1:" not in done.stdout
+    assert "epoch 2: test accuracy 8" in done.stdout and "epoch 1:" not in done.stdout
