@@ -59,7 +59,7 @@ nav:
   - Train with PyTorch:
       - tutorial/fine-tune.md
       - how-to/pytorch.md
-      - Six examples: how-to/examples.md
+      - how-to/examples.md
       - Applications: how-to/applications.md
       - how-to/two-gpus.md
       - how-to/machines.md

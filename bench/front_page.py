@@ -32,7 +32,7 @@ def table() -> str:
             fleet_figure("small Llama, unequal lengths", "1, 1, 1, 1/3"),
         ],
         [
-            "A batch that cannot be divided: [ElasticBSP](docs/how-to/pytorch.md#a-batch-that-cannot-be-divided)",
+            "A batch that cannot be divided: [ElasticBSP](docs/how-to/pytorch.md#batches-that-cannot-be-split)",
             "`paceline run --on gpubox --sync elastic_bsp --split-batches off train.py`",
             fleet_figure("MiniLM, LoRA, contrastive loss", "1, 1/2"),
         ],
