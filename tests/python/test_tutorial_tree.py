@@ -25,7 +25,7 @@ def copy_tree(folder):
 
 
 def test_the_policy_in_the_tree(tmp_path):
-    text = tutorial.PAGE.read_text().split("## Into the tree")[1]
+    text = tutorial.PAGE.read_text().split("## Register the policy")[1]
     copy, build = tutorial.blocks(text, "sh")
     (diff,) = tutorial.blocks(text, "diff")
     copy_tree(tmp_path)
