@@ -2,18 +2,19 @@
 
 This writes the table of docs/explanation/learning.md.
 
-A small network learns to remove noise from images. Step floors imitate the workers' speeds: every second worker is
+A small network learns to remove noise from images. Step floors emulate the workers' speeds: every second worker is
 half as fast.
 """
 
+import gzip
 import pathlib
 import statistics
 import sys
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
+import tasks
 import torch
-from fleet import samples
 from torch import nn
 
 STEPS, SEEDS, HELD_OUT = 600, (1, 2), 500
@@ -21,10 +22,17 @@ SETTINGS = [("AdamW", 0.001), ("SGD", 0.02), ("SGD", 0.1)]  # SGD has a momentum
 FLOORS_MS = [(20, 40), (60, 120) * 4]
 
 
+def load_images(count: int) -> torch.Tensor:
+    with gzip.open(tasks.FASHION / "train-images-idx3-ubyte.gz") as file:
+        file.seek(16)  # The size of the header.
+        pixels = torch.frombuffer(bytearray(file.read(count * 28 * 28)), dtype=torch.uint8)
+    return pixels.view(count, 1, 28, 28) / 128 - 1
+
+
 def train(name: str, rate: float, seed: int, steps: int = STEPS, prepare=lambda *_: None) -> float:
     """Returns the held-out loss."""
     torch.manual_seed(seed)
-    images = nn.functional.avg_pool2d(samples.images(HELD_OUT + steps)[0], 2)
+    images = nn.functional.avg_pool2d(load_images(HELD_OUT + steps), 2)
     model = nn.Sequential(
         nn.Conv2d(1, 16, 3, padding=1),
         nn.SiLU(),

@@ -14,38 +14,34 @@ def load(monkeypatch):
     return importlib.import_module
 
 
-def test_the_promise_allows_two_percent_two_steps_alone_and_one_second(load):
-    promise = load("overview").promise
-    alone = [{"first_to_last_seconds": 100, "median_step_seconds": 3}]
-    assert promise(alone, [{"first_to_last_seconds": 108.9}]) == "held"
-    assert promise(alone, [{"first_to_last_seconds": seconds} for seconds in (50, 109.5, 110)]) == "missed by 0.5 s"
-    six_steps = [{"first_to_last_seconds": 18, "median_step_seconds": 3}]
-    assert promise(six_steps, six_steps) == "too few steps to tell"
-
-
-def test_rows_share_a_run_alone_only_with_the_same_steps_and_first_host(load):
-    rows = load("rows")
-    fleets = [
-        rows.Row("sft", 10, (1, 1)),
-        rows.Row("sft", 10, (1, 3)),
-        rows.Row("sft", 10, (3, 3)),
-        rows.Row("sft", 20, (1, 1)),
+def test_the_table_shows_the_median_the_range_and_missing_runs(load):
+    overview, row = load("overview"), load("rows").ROWS["equal"]
+    results = {
+        row.ways["one machine"].key: [{"seconds": seconds, "loss": 2} for seconds in (30, 20, 21)],
+        row.ways["Paceline"].key: [{"seconds": 14, "loss": 2.5}, {"error": "timeout"}],
+    }
+    assert overview.table(row, results).splitlines()[2:] == [
+        "| one machine | 21.0 (20.0 to 30.0) | 1.00x | 2.000 | 3 |",
+        "| DDP, all hosts | not measured |  |  | only 0 of 3 |",
+        '| DDP, best subset | see "DDP, all hosts" |  |  |  |',
+        "| Paceline | 14.0 | 1.50x | 2.500 | only 1 of 3, and 1 failed |",
     ]
-    assert [len(rows.runs_of(fleets, [way])) for way in ("alone", "paceline")] == [3, 4]
 
 
-def test_the_readme_shows_the_saved_results(load):
+@pytest.mark.parametrize("name", ["two", "four", "equal"])
+def test_no_subset_of_the_hosts_computes_faster_than_the_best_subset(load, name):
+    def speed(slowdowns):
+        return len(slowdowns) / max(slowdowns)
+
+    ways = load("rows").ROWS[name].ways
+    hosts = sorted(ways["Paceline"].slowdowns)
+    assert speed(ways["DDP, best subset"].slowdowns) == max(speed(hosts[: last + 1]) for last in range(len(hosts)))
+
+
+def test_the_page_shows_the_saved_results(load):
     overview = load("overview")
-    results = overview.load()
-    assert overview.table(overview.shown_rows(results), results) in (ROOT / "README.md").read_text(), (
-        "run bench/fleet --repeats 0"
-    )
-
-
-def test_the_first_table_of_the_readme_agrees_with_its_sources(load):
-    table = load("front_page").table()
-    assert "not run" not in table
-    assert table in (ROOT / "README.md").read_text(), "run bench/front_page.py"
+    expected = overview.tables(overview.load())
+    assert expected in (ROOT / overview.PAGE).read_text(), "run bench/fleet --resume --rounds 0"
 
 
 def test_the_page_on_scaling_shows_the_saved_results(load):
