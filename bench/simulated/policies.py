@@ -18,8 +18,6 @@ POLICIES = [
     "ssp:15",
     "dssp_literal:3-15",
     "dssp:3-15",
-    "dssp:3-3",
-    "dssp:15-15",
     "elastic_bsp:15",
     "ringmaster",
     "asp",
