@@ -1,6 +1,6 @@
 """Starts live runs for the benchmarks, on this machine or on hosts that are network namespaces of it.
 
-With BENCH_LOGS=1 in the environment, a benchmark also prints what its runs have said. BUILD_BIN names the programs of
+With BENCH_LOGS=1 in the environment, a benchmark also prints the output of its runs. BUILD_BIN names the programs of
 another build.
 """
 
@@ -26,7 +26,7 @@ ENVIRONMENT = os.environ | {
 }
 DEADLINE = 1800  # Limit of every wait, in seconds.
 NO_TAKEOVER = ["--set", "sync.take_over=false"]  # For scripts that count or time the iterations of their loop.
-FORCE_SHARING = ["--set", "sync.force_sharing=true"]  # All workers share exact steps, even if one alone is faster.
+FORCE_SHARING = ["--set", "sync.force_sharing=true"]  # All workers share each step, even if one alone is faster.
 # A chart's colours are those of the text, the grid, the run alone and the run with Paceline.
 THEMES = {"light": ("#1f2328", "#e4e7eb", "#818b98", "#0969da"), "dark": ("#e6edf3", "#2a313c", "#9198a1", "#4493f8")}
 
@@ -101,7 +101,7 @@ def process(*words: object, **options: object) -> Iterator[subprocess.Popen]:
 
 @contextlib.contextmanager
 def hosts(count: int, megabits: float) -> Iterator[list[list[str]]]:
-    """Gives, for each host, the words that start a program on it.
+    """Gives, for each host, the arguments that start a program on it.
 
     This needs root. With 0 megabits the links have no limit.
     """
@@ -138,11 +138,6 @@ def report(**result: object) -> None:
     pathlib.Path("result.json").write_text(json.dumps(result))
 
 
-def received_bytes() -> int:
-    """Returns the bytes that this host's link has delivered, with all headers."""
-    return sum(map(int, re.findall(r" eth0: *(\d+)", pathlib.Path("/proc/net/dev").read_text())))
-
-
 @contextlib.contextmanager
 def new_folder(name: str, keep_in: pathlib.Path | None = None) -> Iterator[pathlib.Path]:
     """Gives an empty folder. It outlasts the block only below `keep_in`."""
@@ -154,29 +149,10 @@ def new_folder(name: str, keep_in: pathlib.Path | None = None) -> Iterator[pathl
             yield pathlib.Path(folder)
 
 
-def train_plain(script: Sequence[object], hosts: Sequence[Sequence[object]], base: pathlib.Path) -> dict:
-    """Runs a script on each host without Paceline.
-
-    Several hosts get the variables of torch.distributed. Returns the first report.
-    """
-    group = ["MASTER_ADDR=10.78.0.1", "MASTER_PORT=29500", "GLOO_SOCKET_IFNAME=eth0", f"WORLD_SIZE={len(hosts)}"]
-    with contextlib.ExitStack() as stack:
-        children = []
-        for rank, host in enumerate(hosts):
-            (base / str(rank)).mkdir()
-            variables = [*group, f"RANK={rank}"] if len(hosts) > 1 else []
-            children.append(
-                stack.enter_context(process(*host, "env", *variables, sys.executable, *script, cwd=base / str(rank)))
-            )
-        if children[0].wait(DEADLINE):
-            sys.exit(f"{' '.join(children[0].args)} has failed.")
-    return json.loads((base / "0/result.json").read_text())
-
-
-def train(runs: Sequence[Run], keep_in: pathlib.Path | None = None) -> list[dict]:
+def train(runs: Sequence[Run]) -> list[dict]:
     """Trains the runs side by side. Returns what each one has reported, with its summary under "summary"."""
     with contextlib.ExitStack() as stack:
-        base = keep_in or pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
+        base = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
         children: dict[pathlib.Path, subprocess.Popen] = {}
 
         def start(folder: pathlib.Path, run: Run, machine: Machine, *words: str) -> None:

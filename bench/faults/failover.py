@@ -95,8 +95,8 @@ def main():
             model_of(start(args, settings | {"cluster.step_floor_ms": [0] * 4}, base / "calm"), base / "calm")
             == disturbed
         )
-    usual = statistics.median(b - a for a, b in zip(when, when[1:]))
-    print(f"seconds from a kill to the next update; undisturbed there is one each {usual:.3f} s")
+    interval = statistics.median(b - a for a, b in zip(when, when[1:]))
+    print(f"seconds from a kill to the next update; undisturbed there is one each {interval:.3f} s")
     is_wrong = not is_same
     for role, times in kills.items():
         gaps = [next(moment for moment in when if moment > at) - at for at in times]

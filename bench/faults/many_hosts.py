@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
 """Trains on several hosts, which are network namespaces of this machine. It needs root.
 
-    bench/faults/many_hosts.py failover  switches off the first of three hosts, and measures how long the other scripts
-    stand still
-    bench/faults/many_hosts.py flood     measures how long a machine needs to join while another one floods the run's port
-    bench/faults/many_hosts.py soak      kills processes and hosts of a run of five, and cuts its network, for 30 minutes
+    bench/faults/many_hosts.py failover  switches off the first of three hosts, and times the others' pause
+    bench/faults/many_hosts.py flood     times a join while another machine floods the run's port
+    bench/faults/many_hosts.py soak      kills processes and hosts, and cuts the network, for 30 minutes
 
 `failover` takes about five minutes, and `flood` one. All but `failover` train a C++ model.
 """

@@ -11,7 +11,7 @@ import live
 import plan
 import report
 import tables
-from trainings import Laboratory
+from trainings import Simulator
 
 
 def main() -> None:
@@ -41,12 +41,12 @@ def main() -> None:
     trials = {}
     for task in tasks:
         print(tables.setting(task), flush=True)
-        trials[task] = Laboratory(task, folder / "trainings").run(args.jobs)
+        trials[task] = Simulator(task, folder / "trainings").run(args.jobs)
     report.write(trials, folder)
     if args.write:
         report.publish(trials, folder)
-    for claim, printed, default in tables.verdicts(trials).rows:
-        print(f"{claim}\n     as printed: {printed}\n     in Paceline: {default}")
+    for claim, published, default in tables.verdicts(trials).rows:
+        print(f"{claim}\n     as published: {published}\n     in Paceline: {default}")
     print(tables.gains_at_equal_time(trials))
     print(f"report: {folder / 'report.html'}")
 

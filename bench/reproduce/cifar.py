@@ -1,4 +1,4 @@
-"""Reads CIFAR-10 in its usual forms, and writes the binary files that the simulator reads."""
+"""Reads CIFAR-10 in its common formats, and writes the binary files that the simulator reads."""
 
 import hashlib
 import pickle

@@ -9,8 +9,8 @@ from typing import NamedTuple
 import plan
 from trainings import GUESSING, Curve, Results
 
-FASTER = 1.1  # Least speed-up that counts.
-HIGHER = 0.5  # Least gain that counts, in points.
+FASTER = 1.1  # Minimum speed-up that counts.
+HIGHER = 0.5  # Minimum gain that counts, in points.
 
 
 class Case(NamedTuple):
@@ -68,36 +68,36 @@ class Measure(NamedTuple):
         mean = fmean(self.by_seed(results, contest))
         return "diverged" if math.isnan(mean) else f"{mean:{self.number_format}}{self.unit}"
 
-    def case(self, results: Results, contest: plan.Contest, least: float) -> Case:
-        """A case holds if the mean reaches `least`, and no seed loses to the rival."""
+    def case(self, results: Results, contest: plan.Contest, minimum: float) -> Case:
+        """A case holds if the mean reaches `minimum`, and no seed loses to the rival."""
         values = self.by_seed(results, contest)
         seeds = ", ".join(f"{value:{self.number_format}}" for value in values)
-        holds = [fmean(values) >= least and value >= self.tie for value in values]
+        holds = [fmean(values) >= minimum and value >= self.tie for value in values]
         return Case(contest.name, f"{self.mean(results, contest)} ({seeds})", holds)
 
 
-SPEED = Measure(speedup, 1, ".2f", "×")
+SPEED = Measure(speedup, 1, ".2f", "x")
 ACCURACY = Measure(gain, 0, "+.1f", " points")
 
 
 class Question(NamedTuple):
-    """A claim, with the contests that test it as printed and in Paceline."""
+    """A claim, with the contests that test it as published and in Paceline."""
 
     text: str
     measure: Measure
-    least: float
-    printed: list[plan.Contest]
+    minimum: float
+    published: list[plan.Contest]
     default: list[plan.Contest]
 
     def cases(self, results: Results, contests: list[plan.Contest]) -> list[Case]:
-        return [self.measure.case(results, contest, self.least) for contest in contests if contest.ours in results]
+        return [self.measure.case(results, contest, self.minimum) for contest in contests if contest.ours in results]
 
 
-DYNAMIC = (plan.DYNAMIC_PRINTED, plan.DYNAMIC_DEFAULT)
-ELASTIC = (plan.ELASTIC_PRINTED, plan.ELASTIC_DEFAULT)
+DYNAMIC = (plan.DYNAMIC_PUBLISHED, plan.DYNAMIC_DEFAULT)
+ELASTIC = (plan.ELASTIC_PUBLISHED, plan.ELASTIC_DEFAULT)
 QUESTIONS = [
     Question("DynamicSSP converges faster than SSP", SPEED, FASTER, *DYNAMIC),
     Question("DynamicSSP reaches a higher accuracy", ACCURACY, HIGHER, *DYNAMIC),
-    Question(f"ElasticBSP converges {plan.CLAIMED_SPEEDUP}× as fast as BSP", SPEED, plan.CLAIMED_SPEEDUP, *ELASTIC),
+    Question(f"ElasticBSP converges {plan.CLAIMED_SPEEDUP}x as fast as BSP", SPEED, plan.CLAIMED_SPEEDUP, *ELASTIC),
     Question(f"ElasticBSP ends {plan.CLAIMED_GAIN} points higher", ACCURACY, plan.CLAIMED_GAIN, *ELASTIC),
 ]

@@ -19,13 +19,14 @@ SAMPLES = 16  # Samples in one partition of the batch.
 LOADS = (2, 3, 4, 5, 6)  # Values of the work d.
 FIELDS = {
     "our code": "numbers_sent",
-    "best code that ignores rank": "numbers_ignoring_rank",
-    "plain factors (always d = 2)": "numbers_of_factors",
+    "best rank-agnostic code": "numbers_ignoring_rank",
+    "sufficient factors (always d = 2)": "numbers_of_factors",
     "lower bound": "lower_bound",
 }
 STYLES = [("#2563eb", "o-"), ("#6b7280", "s-"), ("#d97706", "-"), ("#1f2328", ":")]  # In the order of FIELDS.
-HEAD = ["work d", *FIELDS, "our code / plain factors"]
-SETTING = f"""Numbers that one worker sends for a dense layer of {SIDE} × {SIDE} weights. Any one worker may be missing.
+HEAD = ["work d", *FIELDS, "our code / sufficient factors"]
+SETTING = f"""Floats that one worker sends for a dense layer of {SIDE} × {SIDE} weights.
+Any one worker may be missing.
 A group of d workers computes the same d partitions of {SAMPLES} samples each, so the group's sum has rank {SAMPLES} d.
 Our code sends an interpolative decomposition at d = 2, and a sketch with more work."""
 
@@ -60,17 +61,17 @@ def tolerates(stragglers: int) -> Case:
 def sends_less(name: str, load: int, rival: str) -> Case:
     if not try_group(load)["exact"]:
         return Case(name, "no exact result", [False])
-    return Case(name, f"{ratio(load, rival):.2f} times the numbers", [ratio(load, rival) < 1])
+    return Case(name, f"{ratio(load, rival):.2f} times the floats", [ratio(load, rival) < 1])
 
 
 def reaches_bound() -> Case:
-    """The bound counts real numbers. A decomposition also needs a few whole numbers, which name its rows."""
+    """The bound counts floats. A decomposition also needs a few integers, which name its rows."""
     trial = try_group(2)
     indices, bound = trial["indices_sent"], trial["lower_bound"]
     sent = trial["numbers_sent"] - indices
     figures = (
-        f"{sent:,} numbers and {indices} indices with error {error_of(trial):.0e}, "
-        f"and the proven bound is {bound:,} numbers"
+        f"{sent:,} floats and {indices} indices with error {error_of(trial):.0e}, "
+        f"and the lower bound is {bound:,} floats"
     )
     return Case(
         f"at d = s + 1 and rank {trial['rank']}, as on the parameter server",
@@ -80,11 +81,11 @@ def reaches_bound() -> Case:
 
 
 def of_codes() -> list[Claim]:
-    """Tests Paceline's code. We have only the abstract of the thesis, so we cannot test its code as printed."""
+    """Tests Paceline's code. We have only the abstract of the thesis, so we cannot test its code as published."""
     rivals = [
-        sends_less("against the best code that ignores rank, at equal work", 2, "numbers_ignoring_rank"),
-        sends_less("against plain factors, at equal work", 2, "numbers_of_factors"),
-        sends_less("against plain factors, at three times their work", 6, "numbers_of_factors"),
+        sends_less("against the best rank-agnostic code, at equal work", 2, "numbers_ignoring_rank"),
+        sends_less("against sufficient factors, at equal work", 2, "numbers_of_factors"),
+        sends_less("against sufficient factors, at three times their work", 6, "numbers_of_factors"),
     ]
     return [
         Claim("The code gives the gradient without some stragglers", [tolerates(1), tolerates(2)]),
@@ -109,7 +110,7 @@ def draw(file: Path) -> None:
         axes.semilogy(LOADS, [try_group(load)[field] for load in LOADS], style, color=colour, label=name)
     axes.set_title(f"A {SIDE} × {SIDE} layer, if any one worker may be missing")
     axes.set(xlabel=f"work d: partitions of {SAMPLES} samples that a worker computes", xticks=LOADS)
-    axes.set_ylabel("numbers that a worker sends (log scale)")
+    axes.set_ylabel("floats that a worker sends (log scale)")
     axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
     axes.yaxis.set_major_formatter("{x:,.0f}")
     axes.minorticks_off()
@@ -121,9 +122,8 @@ def draw(file: Path) -> None:
 
 def finding() -> str:
     return (
-        f"Our low-rank code sends {ratio(2, 'lower_bound'):.3f} times the proven least, "
-        f"and {ratio(2, 'numbers_ignoring_rank'):.2f} times the numbers of the best code that ignores rank. "
-        f"It sends {ratio(2, 'numbers_of_factors'):.2f} times the numbers of plain factors at equal work, "
-        f"and {ratio(6, 'numbers_of_factors'):.2f} times at triple work ({SIDE} × {SIDE} layer, "
-        f"{SAMPLES} samples per partition)."
+        f"**The low-rank code** uploads {1 - ratio(2, 'numbers_ignoring_rank'):.0%} less than the best rank-agnostic "
+        f"gradient code, within {ratio(2, 'lower_bound') - 1:.1%} of the lower bound ({SIDE} × {SIDE} layer). "
+        f"It uploads {1 - ratio(2, 'numbers_of_factors'):.0%} less than sufficient factors. "
+        "Downloads do not shrink."
     )

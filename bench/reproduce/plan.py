@@ -37,9 +37,9 @@ ONE_SLOW = constant("one slow worker", 1, 1, 1, 3)
 GRADED = constant("graded workers", 1, 1.5, 2.3, 4)
 EQUAL = constant("equal workers", 1, 1, 1, 1)
 LIMITED_LINK = Cluster("limited link", "four equal workers, 10 Mbit/s for each machine", EQUAL.steps, bandwidth=1.25e6)
-TWO_GPUS = constant("two unequal workers", 1, 1.9)
-# With more jitter, the printed DSSP sooner or later stops its fast worker until the whole lead is gone.
-STEADY_GPUS = constant("two unequal, steady workers", 1, 1.9)._replace(jitter=0.01)
+TWO_GPUS = constant("two heterogeneous workers", 1, 1.9)
+# With more jitter, the published DSSP sooner or later stops its fast worker until the whole lead is gone.
+STEADY_GPUS = constant("two heterogeneous, steady workers", 1, 1.9)._replace(jitter=0.01)
 IN_TURNS = Cluster(
     "workers slow in turns", "four workers, each with 5 steps of 3 s and 15 of 1 s", tuple(map(slow_turn, range(4)))
 )
@@ -48,12 +48,13 @@ IN_TURNS = Cluster(
 class Recipe(NamedTuple):
     suffix: str  # Text after the policy's name.
     settings: tuple[str, ...] = ()
-    first_rate_factor: float = 1  # Factor on the rate at which the search begins.
+    first_rate_factor: float = 1  # Factor on the learning rate at which the search begins.
 
 
 DEFAULT = Recipe("")
-# In the papers, each update has the full rate, and nothing corrects a late gradient. BSP is the same under both rules.
-PRINTED = Recipe(" as printed", ("optimizer.lr_scale=per_update", "optimizer.momentum_scale=none"), 1 / 16)
+# In the papers, each update has the full learning rate, and nothing corrects a stale gradient.
+# BSP is the same under both rules.
+PUBLISHED = Recipe(" as published", ("optimizer.lr_scale=per_update", "optimizer.momentum_scale=none"), 1 / 16)
 COSINE = Recipe(" with cosine", ("optimizer.schedule.name=cosine", "optimizer.schedule.warmup=0.05"))
 
 
@@ -70,7 +71,7 @@ class Setup(NamedTuple):
     cluster: Cluster
     policy: str
     recipe: Recipe = DEFAULT
-    rate: float | None = None  # None for the best rate.
+    rate: float | None = None  # None for the best learning rate.
     limit: TimeLimit | None = None  # None for the task's epochs.
 
     def name(self) -> str:
@@ -96,12 +97,14 @@ def rivals(cluster: Cluster) -> list[Setup]:
     return [Setup(cluster, "asp"), Setup(cluster, RINGMASTER), Setup(cluster, "backup:1"), split]
 
 
-DYNAMIC_PRINTED = [against_ssp(cluster, "dssp_literal:3-15", PRINTED) for cluster in (TWO_GPUS, STEADY_GPUS, IN_TURNS)]
+DYNAMIC_PUBLISHED = [
+    against_ssp(cluster, "dssp_literal:3-15", PUBLISHED) for cluster in (TWO_GPUS, STEADY_GPUS, IN_TURNS)
+]
 DYNAMIC_DEFAULT = [against_ssp(cluster, DYNAMIC, DEFAULT) for cluster in (TWO_GPUS, IN_TURNS)]
-ELASTIC_PRINTED = [against_bsp(cluster, PRINTED) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
+ELASTIC_PUBLISHED = [against_bsp(cluster, PUBLISHED) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
 ELASTIC_DEFAULT = [against_bsp(cluster, DEFAULT) for cluster in (ONE_SLOW, GRADED, LIMITED_LINK, EQUAL)]
 UNTUNED = Contest(
-    ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, PRINTED, rate=PAPER_RATE), Setup(ONE_SLOW, "bsp", rate=PAPER_RATE)
+    ONE_SLOW.name, Setup(ONE_SLOW, ELASTIC, PUBLISHED, rate=PAPER_RATE), Setup(ONE_SLOW, "bsp", rate=PAPER_RATE)
 )
 CLAIMED_TIME = TimeLimit("bsp", 1 / CLAIMED_SPEEDUP)
 LESS_TIME = Contest(
@@ -125,9 +128,9 @@ RIVALS = [
 ]
 CONTESTS = [
     *ELASTIC_DEFAULT,
-    *ELASTIC_PRINTED,
+    *ELASTIC_PUBLISHED,
     *DYNAMIC_DEFAULT,
-    *DYNAMIC_PRINTED,
+    *DYNAMIC_PUBLISHED,
     *SAME_COUNT,
     *EQUAL_TIME,
     LESS_TIME,

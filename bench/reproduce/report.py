@@ -19,10 +19,10 @@ th, td { text-align: left; vertical-align: top; padding: .4em 1em .4em 0; border
 img { max-width: 100%; max-height: 420px }
 """
 CORRECTED = plan.against_bsp(plan.ONE_SLOW, plan.DEFAULT)
-UNCORRECTED = plan.against_bsp(plan.ONE_SLOW, plan.PRINTED)
+UNCORRECTED = plan.against_bsp(plan.ONE_SLOW, plan.PUBLISHED)
 LINES = [
     (CORRECTED.rival, "BSP", "#d97706"),
-    (UNCORRECTED.ours, "ElasticBSP as printed", "#9ca3af"),
+    (UNCORRECTED.ours, "ElasticBSP as published", "#9ca3af"),
     (CORRECTED.ours, "ElasticBSP in Paceline", "#2563eb"),
 ]
 
@@ -33,7 +33,7 @@ class Picture(NamedTuple):
 
 
 CURVES = Picture("claims.webp", "Test accuracy of BSP and ElasticBSP over virtual time")
-CODES = Picture("codes.webp", "Numbers that a worker sends, over its work")
+CODES = Picture("codes.webp", "Floats that a worker sends, over its work")
 Block = str | Table | Picture
 
 
@@ -46,7 +46,7 @@ def draw(trials: Trials, file: Path) -> None:
                 continue
             for curve in results[setup].curves:
                 (line,) = axes.plot(curve.seconds[1:], curve.accuracy[1:], color=colour, linewidth=1.3)
-            line.set_label(f"{name}, best rate {results[setup].rate:g}")
+            line.set_label(f"{name}, learning rate {results[setup].rate:g}")
         axes.set(
             title=f"{task.title}, {task.epochs:g} epochs",
             xlabel="virtual seconds",
@@ -111,12 +111,19 @@ def write(trials: Trials, folder: Path) -> None:
 
 
 def findings(trials: Trials) -> str:
-    corrected = " and ".join(f"{SPEED.mean(results, CORRECTED)} on {task.title}" for task, results in trials.items())
     fashion = next(iter(trials.values()))
-    return f"""- With one slow worker of four, ElasticBSP converges faster than tuned BSP in short trainings ({corrected}),
-  but this gain needs our correction and cooldown of late gradients ({SPEED.mean(fashion, UNCORRECTED)} on Fashion-MNIST without them).
-  {tables.gains_at_equal_time(trials)}
-- {code_claims.finding()}"""
+    corrected = " and ".join(f"{SPEED.mean(results, CORRECTED)} on {task.title}" for task, results in trials.items())
+    elastic = (
+        f"**ElasticBSP** converges faster than tuned BSP in short simulated trainings with one straggler: "
+        f"{corrected}. It needs our correction of stale gradients and a final cooldown "
+        f"({SPEED.mean(fashion, UNCORRECTED)} without)."
+    )
+    # The rival counts the lead in the same way, so that the threshold gets no credit for our way to count.
+    dynamic = (
+        "**DynamicSSP** bounds the staleness. Against a fixed threshold, its dynamic threshold gives a speed-up of "
+        f"{SPEED.mean(fashion, plan.SAME_COUNT[0])} on two heterogeneous workers."
+    )
+    return "\n".join(f"- {finding}" for finding in (elastic, dynamic, code_claims.finding()))
 
 
 def publish(trials: Trials, folder: Path) -> None:

@@ -12,7 +12,7 @@ from plan import Cluster, Contest, Task
 from trainings import GUESSING, Results, Series
 
 Trials = dict[Task, Results]
-OUTCOME = ["best rate", "seconds", "final accuracy in %"]
+OUTCOME = ["best learning rate", "seconds", "final accuracy in %"]
 
 
 class Table(NamedTuple):
@@ -51,7 +51,7 @@ def all_cases(claim: Claim) -> str:
 def policy_rows(trials: Trials, show: Callable[[Claim], str]) -> list[list[str]]:
     rows = []
     for number, question in enumerate(QUESTIONS, 1):
-        cells = [show(decide(trials, question, contests)) for contests in (question.printed, question.default)]
+        cells = [show(decide(trials, question, contests)) for contests in (question.published, question.default)]
         rows.append([f"{number}. {question.text}", *cells])
     return rows
 
@@ -60,18 +60,20 @@ def verdicts(trials: Trials) -> Table:
     rows = policy_rows(trials, short_verdict)
     for number, claim in enumerate(code_claims.of_codes(), len(QUESTIONS) + 1):
         rows.append([f"{number}. {claim.text}", "not tested", short_verdict(claim)])
-    caption = f"""Each policy has its best learning rate. "As printed" uses the papers' update rule.
-Paceline corrects late gradients, and cools the last few updates down.
+    caption = f"""Each policy has its best learning rate. "As published" uses the papers' update rule.
+Paceline corrects stale gradients, and lowers the learning rate for the last few updates.
+In Paceline, claim 1 also includes our way to count a worker's lead, so it does not test the dynamic threshold alone.
 The verdicts hold for our short trainings: {" and ".join(map(setting, trials))}."""
-    return Table(caption, ["claim", "as printed", "in Paceline"], rows)
+    return Table(caption, ["claim", "as published", "in Paceline"], rows)
 
 
 def policy_cases(trials: Trials) -> Table:
     rows = policy_rows(trials, all_cases)
-    caption = f"""Each case shows the mean, and the seeds in parentheses. Speed compares the times to the lower of the two final accuracies.
-Accuracy is compared after the same epochs. "Faster" needs {FASTER}×, and "higher" needs {HIGHER} points.
+    caption = f"""Each case shows the mean, and the seeds in parentheses.
+Speed compares the times to the lower of the two final accuracies.
+Accuracy is compared after the same epochs. "Faster" needs {FASTER}x, and "higher" needs {HIGHER} points.
 A case holds if the mean reaches the claim and no seed loses. Cases without a data set use Fashion-MNIST."""
-    return Table(caption, ["claim", "as printed", "in Paceline"], rows)
+    return Table(caption, ["claim", "as published", "in Paceline"], rows)
 
 
 def code_cases() -> Table:
@@ -81,16 +83,19 @@ def code_cases() -> Table:
 
 
 def untuned(results: Results) -> str:
-    return f"""An untuned BSP is easy to beat. With one slow worker and the paper's rate of {plan.PAPER_RATE} for both policies,
-ElasticBSP as printed converges {SPEED.mean(results, plan.UNTUNED)} as fast on Fashion-MNIST ({ACCURACY.mean(results, plan.UNTUNED)})."""
+    return f"""An untuned BSP is easy to beat.
+With one slow worker and the paper's learning rate of {plan.PAPER_RATE} for both policies,
+ElasticBSP as published converges {SPEED.mean(results, plan.UNTUNED)} as fast on Fashion-MNIST
+({ACCURACY.mean(results, plan.UNTUNED)})."""
 
 
 def same_count(results: Results) -> Table:
     rows = []
-    for usual, fixed in zip(plan.DYNAMIC_DEFAULT, plan.SAME_COUNT, strict=True):
-        cells = [f"{SPEED.mean(results, contest)}, {ACCURACY.mean(results, contest)}" for contest in (usual, fixed)]
-        rows.append([usual.name, *cells])
-    caption = f"""How much of DynamicSSP's gain is left against an SSP that counts the lead in the same way ({plan.FIXED_LEAD})?
+    for original, fixed in zip(plan.DYNAMIC_DEFAULT, plan.SAME_COUNT, strict=True):
+        cells = [f"{SPEED.mean(results, contest)}, {ACCURACY.mean(results, contest)}" for contest in (original, fixed)]
+        rows.append([original.name, *cells])
+    caption = f"""How much of DynamicSSP's gain comes from its dynamic threshold?
+{plan.FIXED_LEAD} has a fixed threshold, and counts the lead in the same way.
 The cells show the speed and the final accuracy of {plan.DYNAMIC} on Fashion-MNIST."""
     return Table(caption, ["cluster", "against ssp:15", f"against {plan.FIXED_LEAD}"], rows)
 
@@ -121,7 +126,7 @@ def equal_time(trials: Trials) -> Table:
         rows.append([task.title, plan.ELASTIC, "constant", *outcome(results[plan.EQUAL_TIME[0].ours])])
     caption = f"""{gains_at_equal_time(trials)}
 One of four workers is slow, and BSP gets the time in which ElasticBSP trains all epochs.
-Validation data chooses BSP's rate and schedule. Both policies keep the papers' batch size and momentum."""
+Validation data chooses BSP's learning rate and schedule. Both policies keep the papers' batch size and momentum."""
     return Table(caption, ["data", "policy", "schedule", *OUTCOME], rows)
 
 
@@ -130,7 +135,8 @@ def less_time(trials: Trials) -> Table:
     for task, results in trials.items():
         rows += [[task.title, setup.policy, *outcome(results[setup])] for setup in plan.setups_of(plan.LESS_TIME)]
     caption = f"""One of four workers is slow, and both policies use a cosine schedule.
-ElasticBSP uses Paceline's rule, and gets 1/{plan.CLAIMED_SPEEDUP} of BSP's time. Parentheses show the range of the seeds."""
+ElasticBSP uses Paceline's rule, and gets 1/{plan.CLAIMED_SPEEDUP} of BSP's time.
+Parentheses show the range of the seeds."""
     return Table(caption, ["data", "policy", *OUTCOME], rows)
 
 
@@ -159,10 +165,10 @@ def ranking(task: Task, results: Results, cluster: Cluster) -> Table:
         seconds = fmean(curve.seconds[-1] for curve in series.curves)
         accuracy = fmean(curve.accuracy[-1] for curve in series.curves)
         rows.append(
-            [setup.name(), f"{series.rate:g}", to_target, at_deadline, f"{accuracy:.1f} % after {seconds:.0f} s"]
+            [setup.name(), f"{series.rate:g}", to_target, at_deadline, f"{accuracy:.1f}% after {seconds:.0f} s"]
         )
-    head = ["policy", "best rate", f"seconds to {target} %", f"% after {deadline} s", "end"]
-    caption = f"<b>{task.title}, {cluster.name}:</b> {cluster.description}. Steps vary by {100 * cluster.jitter:g} %."
+    head = ["policy", "best learning rate", f"seconds to {target}%", f"% after {deadline} s", "end"]
+    caption = f"<b>{task.title}, {cluster.name}:</b> {cluster.description}. Steps vary by {100 * cluster.jitter:g}%."
     return Table(caption, head, rows)
 
 

@@ -39,7 +39,7 @@ def best_rate(grid: dict[float, Curve]) -> float:
 
 
 def search(train: Callable[[float], Curve], first_rate: float) -> dict[float, Curve]:
-    """Halves and doubles the rate until the best rate has both neighbours."""
+    """Halves and doubles the learning rate until the best one has both neighbours."""
     grid = {first_rate: train(first_rate)}
     while len(grid) <= MAX_RATES:
         best = best_rate(grid)
@@ -47,10 +47,12 @@ def search(train: Callable[[float], Curve], first_rate: float) -> dict[float, Cu
         if not missing:
             return grid
         grid[missing[0]] = train(missing[0])
-    raise ChildProcessError(f"No rate from {min(grid):g} to {max(grid):g} is the best. Train for more epochs.")
+    raise ChildProcessError(
+        f"No learning rate from {min(grid):g} to {max(grid):g} is the best. Train for more epochs."
+    )
 
 
-class Laboratory:
+class Simulator:
     def __init__(self, task: Task, folder: Path) -> None:
         self.task = task
         self.folder = folder
@@ -125,13 +127,13 @@ class Laboratory:
             assert len(accuracy) == len(seconds)
             curve = Curve([0, *seconds], [GUESSING, *accuracy], 100 * run["validation_accuracy"])
         print(
-            f"  {setup.cluster.name}, {setup.name()}, rate {rate:g}, seed {seed}: {curve.validation:.1f} %{note}",
+            f"  {setup.cluster.name}, {setup.name()}, lr {rate:g}, seed {seed}: {curve.validation:.1f}%{note}",
             flush=True,
         )
         return curve
 
     def series(self, setup: Setup) -> Series:
-        """The first seed finds the best rate, and the other seeds use that rate."""
+        """The first seed finds the best learning rate, and the other seeds use it."""
         if setup.rate:
             grid = {setup.rate: self.train(setup, setup.rate, 1)}
         else:

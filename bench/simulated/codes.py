@@ -23,7 +23,7 @@ def late(probability):
 
 ONE = ["bsp", "k_sync:5", "backup:1", "frc:s=1", "crc:s=1", "ye_abbe:s=1,d=3", "grouped:s=1,d=3"]
 TWO = ["bsp", "k_sync:4", "backup:2", "frc:s=2", "crc:s=2", "ye_abbe:s=2,d=4", "grouped:s=2,d=6"]
-CASES = {  # 1 - (1 - p)^6 is a half, or the mean number of the late is two
+CASES = {  # 1 - (1 - p)^6 is a half, or the mean number of stragglers is two
     "one late in half of the supersteps": (late(0.109), ONE),
     "two late on average": (late(1 / 3), TWO),
     "a small delay, one may be missing": (TAIL, ONE),

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """How far below its bound lies the regret of a policy?
 
-The simulator says which version of the model each gradient comes from, on four unequal workers. With these versions
-subgradient descent solves a convex problem: the point with the least sum of distances to given points (1-Lipschitz).
+The simulator says which version of the model each gradient comes from, on four heterogeneous workers. With these
+versions, subgradient descent solves a convex problem: the geometric median of given points (1-Lipschitz).
 Prints the regret beside the bound of Ho et al. 2013, theorem 1 (docs/explanation/learning.md), and beside the regret
 of a model that never moves. Where that lies under the bound too, the bound says nothing.
 
@@ -32,15 +32,15 @@ def geometric_median(points):
 
 
 def longest_superstep(pushes):
-    """Returns the most steps that a worker makes between two barriers. Only a barrier's update has several pushes."""
-    most, steps = 0, collections.Counter()
+    """Returns a worker's maximum of steps between two barriers. Only a barrier's update has several pushes."""
+    max_steps, steps = 0, collections.Counter()
     for workers in numpy.split(
         pushes["worker"], numpy.flatnonzero(numpy.diff(pushes["version"] + pushes["staleness"])) + 1
     ):
         steps.update(workers.tolist())
         if len(workers) > 1:
-            most, steps = max(most, *steps.values()), collections.Counter()
-    return most
+            max_steps, steps = max(max_steps, *steps.values()), collections.Counter()
+    return max_steps
 
 
 def loss(versions, step, points):

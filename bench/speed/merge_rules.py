@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """How much do workers learn if they merge their models with few bits?
 
-One process plays all workers, with real gradients in virtual time. Each worker makes every step on its
+One process emulates all workers, with real gradients in virtual time. Each worker makes every step on its
 part, with its own optimizer state. It sends its compressed distance from the shared weights, and the
-mean arrives one message later. The table has speed-ups, as bench/speed/speedup.py defines them.
+mean arrives one message later. The table has speed-ups, as docs/explanation/speedup.md defines them.
 
     bench/speed/merge_rules.py            about 4 minutes on one core; the losses are cached
     bench/speed/merge_rules.py --write    also puts the table into docs/explanation/local-steps.md

@@ -26,7 +26,6 @@ from torch.nn import functional
 from torch.utils.data import TensorDataset
 
 RATES = {"lora": 2e-2, "lora_timid": 3e-3, "gpt": 5e-3, "cnn": 0.025}
-NAMES = list(RATES)
 FASHION = pathlib.Path("/usr/share/datasets/fashion-mnist")
 TEXT = " ".join(" ".join(topics[name] for name in sorted(topics)).split()).encode("ascii", "ignore")
 
@@ -112,7 +111,7 @@ def fashion() -> tuple[TensorDataset, tuple[Tensor, ...]]:
 
 
 def schedule(step: int, steps: int) -> float:
-    """Returns the learning rate's factor: a warm-up over 5 % of the run, then a cosine to zero."""
+    """Returns the learning rate's factor: a warm-up over 5% of the run, then a cosine to zero."""
     warm = max(1.0, 0.05 * steps)
     if step < warm - 1:
         return (step + 1) / warm

@@ -62,7 +62,7 @@ def main():
         costs.append((seconds - without) / written)
         print(f"without {without:.1f} s, with {written} checkpoints {seconds:.1f} s")
     cost = statistics.median(costs)
-    print(f"a checkpoint adds {cost:.2f} s; one a minute takes {100 * cost / 60:.1f} % of the time")
+    print(f"a checkpoint adds {cost:.2f} s; one a minute takes {cost / 60:.1%} of the time")
 
 
 if __name__ == "__main__":

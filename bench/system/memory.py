@@ -4,7 +4,7 @@
 Trains a stack of dense layers with AdamW, first alone and then with `paceline run` on hosts that are network
 namespaces. The run writes checkpoints. Of three or more hosts the last one joins after a quarter of the steps, so it
 gets the optimizer's state too. A floor under each step makes the hosts equally fast. Without it they compete for this
-machine's cores, and some sit out. It needs root. BUILD_BIN may name another build than build/release/bin.
+machine's cores, and some are idle. It needs root. BUILD_BIN may name another build than build/release/bin.
 
     bench/system/memory.py --hosts 4 --millions 25
     bench/system/memory.py --hosts 2 --millions 150 --steps 40
@@ -177,7 +177,7 @@ def main():
     parser.add_argument("--workers", type=int, default=1, help="on each host")
     parser.add_argument("--millions", type=int, default=25, help="of parameters")
     parser.add_argument("--steps", type=int, default=240)
-    parser.add_argument("--step-floor-ms", type=int, default=4000, help="least time for a whole batch")
+    parser.add_argument("--step-floor-ms", type=int, default=4000, help="minimum time for a whole batch")
     parser.add_argument("--keep", type=pathlib.Path, help="keep the runs in this new folder")
     parser.add_argument(
         "options", nargs="*", default=["--merge"], help="for `paceline run`, after -- (default: --merge)"

@@ -18,7 +18,7 @@ import audit_jobs
 import audit_trial
 from paceline._base.backend import AuditResult, Effect
 
-CARDS = {"equal": [0, 0], "unlike": [0, 1]}
+GPUS = {"equal": [0, 0], "different": [0, 1]}
 MODELS = ["resnet18", "resnet50", "smollm2"]
 
 
@@ -34,20 +34,20 @@ def main():
         "--precisions", nargs="+", choices=audit_jobs.PRECISIONS, default=audit_jobs.PRECISIONS, help="of the ResNets"
     )
     parser.add_argument("--losses", nargs="+", choices=audit_jobs.LOSSES, default=["mean"])
-    parser.add_argument("--cards", nargs="+", choices=CARDS, default=CARDS)
+    parser.add_argument("--gpus", nargs="+", choices=GPUS, default=GPUS)
     parser.add_argument("--audits", type=int, default=20)
     parser.add_argument("--width", type=int, default=64, help="channels of a ResNet's first layer")
     parser.add_argument("--size", type=int, default=48, help="pixels of a picture's side")
     options = parser.parse_args()
-    for model, loss, cards in itertools.product(options.models, options.losses, options.cards):
+    for model, loss, gpus in itertools.product(options.models, options.losses, options.gpus):
         for precision in ["bfloat16"] if model == "smollm2" else options.precisions:
             if model == "smollm2":
                 job = audit_jobs.language_model(loss)
             else:
                 job = audit_jobs.resnet(int(model[-2:]), precision, loss, options.width, options.size)
-            audits = audit_trial.audit(job, CARDS[cards], options.audits)
+            audits = audit_trial.audit(job, GPUS[gpus], options.audits)
             counts, limit = collections.Counter(map(describe, audits)), max(found["limit"] for found in audits)
-            print(f"{model}, {precision}, {loss}, {cards} cards: {dict(counts)}, widest limit {limit:.0%}", flush=True)
+            print(f"{model}, {precision}, {loss}, {gpus} GPUs: {dict(counts)}, widest limit {limit:.0%}", flush=True)
 
 
 if __name__ == "__main__":

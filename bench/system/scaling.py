@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How much CPU time and how many messages does a push cost, from 2 to 128 hosts?
 
-    bench/system/scaling.py                           measures all sizes, and writes docs/explanation/scaling.md with its chart
+    bench/system/scaling.py                           measures all sizes, and writes docs/explanation/scaling.md
     bench/system/scaling.py --hosts 2 4 --seconds 4   makes a trial, and only prints its table
     bench/system/scaling.py --redraw                  writes the page and the chart from scaling.json
 

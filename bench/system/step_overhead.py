@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How much CPU time does Paceline add to a shared step of a model with many tensors?
 
-Two workers make exact steps. The first one measures the CPU time of all threads of its process. It subtracts the time
+Two workers make synchronous steps. The first measures the CPU time of all its threads. It subtracts the time
 of the same pass through a twin of the model, which Paceline does not know. The table has the medians of the split
 steps, so it leaves out the audits.
 

@@ -51,11 +51,11 @@ def test_the_best_rate_comes_from_validation_data_and_lies_at_no_edge(load, firs
 def test_a_shorter_training_uses_its_share_of_the_time_and_no_more(load, tmp_path):
     plan = load("plan")
     task = plan.FASHION._replace(model="softmax", data="synthetic", epochs=0.3, evaluations=2)
-    laboratory = load("trainings").Laboratory(task, tmp_path)
-    for seed in laboratory.seeds:
-        bsp, elastic = (laboratory.train(setup, 0.1, seed) for setup in plan.setups_of(plan.LESS_TIME))
+    simulator = load("trainings").Simulator(task, tmp_path)
+    for seed in simulator.seeds:
+        bsp, elastic = (simulator.train(setup, 0.1, seed) for setup in plan.setups_of(plan.LESS_TIME))
         assert 1.77 <= bsp.seconds[-1] / elastic.seconds[-1] < 2
-        bsp, elastic = (laboratory.train(setup, 0.1, seed) for setup in plan.setups_of(plan.EQUAL_TIME[0]))
+        bsp, elastic = (simulator.train(setup, 0.1, seed) for setup in plan.setups_of(plan.EQUAL_TIME[0]))
         assert 0.85 < bsp.seconds[-1] / elastic.seconds[-1] <= 1
 
 
