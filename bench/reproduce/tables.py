@@ -62,7 +62,7 @@ def verdicts(trials: Trials) -> Table:
         rows.append([f"{number}. {claim.text}", "not tested", short_verdict(claim)])
     caption = f"""Each policy has its best learning rate. "As published" uses the papers' update rule.
 Paceline corrects stale gradients, and lowers the learning rate for the last few updates.
-In Paceline, claim 1 also includes our way to count a worker's lead, so it does not test the dynamic threshold alone.
+In Paceline, claim 1 also depends on how we count a worker's lead, and not only on the dynamic threshold.
 The verdicts hold for our short trainings: {" and ".join(map(setting, trials))}."""
     return Table(caption, ["claim", "as published", "in Paceline"], rows)
 

@@ -46,7 +46,7 @@ class Setting:
 # Each setting with its name and its number of seeds.
 SETTINGS = [
     ("0.3 bits at every step", Setting(), 3),
-    ("Adam keeps its rate", Setting(power=0), 3),
+    ("Adam keeps its learning rate", Setting(power=0), 3),
     ("2.4 bits every 8 steps", Setting(bits=2.4, interval=8), 3),
     ("0.07 bits", Setting(bits=0.07), 1),
     ("speeds 1, 1, 1, 1/3 and 0.6 bits, summed", Setting((3, 3, 3, 1), 0.6), 3),

@@ -84,7 +84,7 @@ def main() -> None:
             rows.append([f"{name}, {rate}", len(floors), *(f"{statistics.mean(column):.3f}" for column in columns)])
             print(*rows[-1], flush=True)
     head = [
-        "optimizer and rate",
+        "optimizer and learning rate",
         "workers",
         "alone, all steps",
         "alone, the first worker's share of the steps",

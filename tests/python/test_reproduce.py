@@ -28,7 +28,7 @@ def test_a_claim_needs_the_mean_and_no_losing_seed(load):
         return claims.SPEED.case(results, load("plan").Contest("", "ours", "rival"), 1.77)
 
     yes, mixed, no = case(fast, usual), case(fast, slow), case(usual, usual)
-    assert mixed.measured == "2.25× (4.00, 0.50)"
+    assert mixed.measured == "2.25x (4.00, 0.50)"
     assert case(fast, diverged).answer() == "no"
     verdicts = [claims.Claim("", cases).verdict() for cases in ([yes], [yes, no], [mixed, no], [no])]
     assert verdicts == ["reproduced", "in part", "open", "not reproduced"]
