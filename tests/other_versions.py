@@ -17,8 +17,11 @@ def collate(rows):
     return {"input_ids": labels.clamp(min=0), "attention_mask": labels >= 0, "labels": labels}
 
 transformers.set_seed(1)
-config = transformers.LlamaConfig(vocab_size=16, hidden_size=8, intermediate_size=8, num_hidden_layers=1, num_attention_heads=1)
-rows = [{"input_ids": torch.randint(16, [length])} for length in torch.randint(2, 16, [245]).tolist()]  # The last window is short.
+config = transformers.LlamaConfig(
+    vocab_size=16, hidden_size=8, intermediate_size=8, num_hidden_layers=1, num_attention_heads=1
+)
+# The last window is short.
+rows = [{"input_ids": torch.randint(16, [length])} for length in torch.randint(2, 16, [245]).tolist()]
 args = transformers.TrainingArguments(
     sys.argv[1], gradient_accumulation_steps=3, learning_rate=2e-3, adam_epsilon=1e-3, report_to="none", use_cpu=True
 )
@@ -44,7 +47,9 @@ class Module(lightning.LightningModule):
 torch.manual_seed(1)
 module, data = Module(), torch.randn(245, 4)
 module.layer = torch.nn.Linear(4, 4)
-trainer = lightning.Trainer(accelerator="cpu", max_epochs=3, accumulate_grad_batches=3, logger=False, default_root_dir=sys.argv[1])
+trainer = lightning.Trainer(
+    accelerator="cpu", max_epochs=3, accumulate_grad_batches=3, logger=False, default_root_dir=sys.argv[1]
+)
 trainer.fit(module, torch.utils.data.DataLoader(data, 8), torch.utils.data.DataLoader(data, 99))
 safetensors.torch.save_file(module.state_dict(), os.path.join(sys.argv[1], "model.safetensors"))
 """

@@ -9,7 +9,8 @@ import tomli
 SETTINGS = {
     "run.seed": 7, "run.dir": "elsewhere", "run.save_timeout": 11, "run.checkpoint_every": 12,
     "run.checkpoint_every_samples": 13, "run.checkpoints": 3,
-    "data.name": "mnist", "data.path": "/data", "data.ignore": "id", "data.task": "regression", "data.validation": 0.25,
+    "data.name": "mnist", "data.path": "/data", "data.ignore": "id", "data.task": "regression",
+    "data.validation": 0.25,
     "train.samples": 1000, "train.target_accuracy": 0.5, "train.stop_at_target": True,
     "train.eval_every_samples": 14, "train.evaluate": True,
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
@@ -20,7 +21,8 @@ SETTINGS = {
     "cluster.step_floor_ms": [3, 4], "cluster.start_timeout": 21, "cluster.lost_after": 22, "cluster.hang_after": 31,
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
     "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",
-    "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first", "cluster.token_lifetime": 3600,
+    "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first",
+    "cluster.token_lifetime": 3600,
     "cluster.rejoin_timeout": 26, "cluster.main_first": True, "cluster.torchrun_env": True,
 }  # fmt: skip
 LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": "bf16", "sync.take_over": False}

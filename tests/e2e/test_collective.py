@@ -84,8 +84,13 @@ def test_a_worker_that_fails_freezes_and_dies_in_the_all_reduce_changes_no_weigh
 TYPES = """
 import torch, paceline
 
-model = torch.nn.ParameterList(torch.zeros(40_000, dtype=getattr(torch, name)) for name in ("float16", "float32", "bfloat16", "float16"))
-optimizer, loader = torch.optim.SGD(model.parameters(), lr=1e-3), torch.utils.data.DataLoader(torch.tensor([1, 2**-12] * 8), 2)
+model = torch.nn.ParameterList(
+    torch.zeros(40_000, dtype=getattr(torch, name)) for name in ("float16", "float32", "bfloat16", "float16")
+)
+optimizer, loader = (
+    torch.optim.SGD(model.parameters(), lr=1e-3),
+    torch.utils.data.DataLoader(torch.tensor([1, 2**-12] * 8), 2),
+)
 paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
 for batch in loader:
     optimizer.zero_grad()

@@ -41,15 +41,26 @@ paceline.prepare(model, optimizer, loader, scaler, depends_on_iteration_count=Fa
 for inputs, labels in loader:
     sim_device.moved["to device"] -= inputs.nbytes + labels.nbytes
     optimizer.zero_grad(set_to_none=not {is_mixed})
-    loss = nn.functional.cross_entropy(model(inputs.to(device, non_blocking=True)), labels.to(device, non_blocking=True))
+    loss = nn.functional.cross_entropy(
+        model(inputs.to(device, non_blocking=True)), labels.to(device, non_blocking=True)
+    )
     paceline.log(dict(loss=loss))  # After the update it would cost a wait once a second.
     scaler.scale(loss).backward()
     scaler.step(optimizer)
     scaler.update()
-    waits, moved = [caller for caller in sim_device.waits.elements() if "train.py" not in caller], sim_device.moved.total()
+    waits, moved = (
+        [caller for caller in sim_device.waits.elements() if "train.py" not in caller],
+        sim_device.moved.total(),
+    )
     with sim_device.stream(sim_device.Stream()):  # These reads must not spare Paceline a wait.
         weights = torch.cat([parameter.detach().cpu().float().flatten() for parameter in model.parameters()])
-        line = dict(step=paceline.steps(), sum=zlib.crc32(weights.numpy()), loss=loss.item(), waits=waits, bytes=moved / len(weights))
+        line = dict(
+            step=paceline.steps(),
+            sum=zlib.crc32(weights.numpy()),
+            loss=loss.item(),
+            waits=waits,
+            bytes=moved / len(weights),
+        )
     with open(f"steps-{{paceline.rank()}}", "a") as file:
         print(json.dumps(line), file=file)
     sim_device.waits.clear()
@@ -168,7 +179,9 @@ model, crossed, message, shared = merge()
 assert crossed == 3 * message.nbytes, "two messages cross to the device, and the next one comes back"
 sim_device.free_bytes = 4 * model.size
 _, crossed, same_message, same_shared = merge()
-assert crossed == 8 * model.size and same_message.equal(message) and same_shared == shared, "without room, the host merges"
+assert crossed == 8 * model.size and same_message.equal(message) and same_shared == shared, (
+    "without room, the host merges"
+)
 sim_device.free_bytes = 1 << 34
 
 later = []
@@ -181,7 +194,9 @@ assert later == ["error"]
 
 assert doctor.compare_copies("merges", False) == "right"
 transfers.Mark.wait = lambda _: None
-assert "wrong values" in doctor.compare_copies("gradients", False) and doctor.compare_copies("gradients", True) == "right"
+assert (
+    "wrong values" in doctor.compare_copies("gradients", False) and doctor.compare_copies("gradients", True) == "right"
+)
 """
 
 
@@ -196,21 +211,32 @@ from paceline._state import tensors
 from paceline._step.gradients import GradientAverager
 
 tensors._BUCKET = collective._SEGMENT = 1000
-weights = torch.nn.ParameterList(torch.zeros(1000, dtype=dtype, device="sim") for dtype in [torch.bfloat16, torch.float32] * 10)
+weights = torch.nn.ParameterList(
+    torch.zeros(1000, dtype=dtype, device="sim") for dtype in [torch.bfloat16, torch.float32] * 10
+)
 model, sent, norms = tensors.FlatModel([weights]), collections.Counter(), []
 engine, group = mock.Mock(tally=Tally, await_sum=lambda count_open: None if count_open() else 6.0), mock.Mock(calls=[])
 group.backend.allreduce = lambda values: sent.update({values[0].mul_(2).dtype: values[0].nbytes})
-exchange, gradients = collective.CollectiveExchange(engine, group, model, weights[0].device, False), GradientAverager(model, [], False)
-assignment = Assignment(0, "exact", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True)
+exchange, gradients = (
+    collective.CollectiveExchange(engine, group, model, weights[0].device, False),
+    GradientAverager(model, [], False),
+)
+assignment = Assignment(
+    0, "exact", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True
+)
 gradients.begin(engine, screen=norms.append, assignment=assignment)
 gradients.weight = 3
 loss = sum(own.float().sum() for own in weights)
 sim_device.waits.clear()
 loss.backward()
 gradients.screen(is_scaled=False)
-assert sim_device.waits.total() == 2, f"one for the backward pass, and one for the header of the mean: {sim_device.waits}"
+assert sim_device.waits.total() == 2, (
+    f"one for the backward pass, and one for the header of the mean: {sim_device.waits}"
+)
 gradients.report_norms()
-assert (sent[torch.bfloat16], sent[torch.float32]) == (20_000, 40_000) and all((own.grad.cpu() == 1).all() for own in weights)
+assert (sent[torch.bfloat16], sent[torch.float32]) == (20_000, 40_000) and all(
+    (own.grad.cpu() == 1).all() for own in weights
+)
 assert round(norms[0] ** 2) == round(engine.offer.call_args.args[1] ** 2) == 20_000
 
 group.backend.allreduce = lambda values: values[0].add_(1)
@@ -255,10 +281,13 @@ import sim_device, torch, transformers
 
 transformers.set_seed(1)
 config = transformers.LlamaConfig(
-    vocab_size=16, hidden_size=8, intermediate_size=8, num_hidden_layers=1, num_attention_heads=1, attn_implementation="eager"
+    vocab_size=16, hidden_size=8, intermediate_size=8, num_hidden_layers=1, num_attention_heads=1,
+    attn_implementation="eager",
 )
 rows = [dict(input_ids=tokens, labels=tokens.masked_fill(tokens < 4, -100)) for tokens in torch.randint(16, [160, 12])]
-args = transformers.TrainingArguments("out", gradient_accumulation_steps=2, learning_rate=2e-3, adam_epsilon=1e-3, report_to="none")
+args = transformers.TrainingArguments(
+    "out", gradient_accumulation_steps=2, learning_rate=2e-3, adam_epsilon=1e-3, report_to="none"
+)
 trainer = transformers.Trainer(transformers.LlamaForCausalLM(config), args, train_dataset=rows)
 loss = trainer.train().training_loss
 assert trainer.model.device.type == "sim"

@@ -13,7 +13,8 @@ import paceline
 
 loader = torch.utils.data.DataLoader(range(64), batch_size=8)
 model = torch.nn.Embedding(64, 1, _weight=torch.zeros(64, 1))
-model.base = torch.nn.Parameter(torch.ones(9) + 1e-4 * paceline.rank(), requires_grad=False)  # Each card rounds in its own way.
+# Each GPU rounds in its own way.
+model.base = torch.nn.Parameter(torch.ones(9) + 1e-4 * paceline.rank(), requires_grad=False)
 optimizer = torch.optim.SGD([model.weight], lr=8)
 paceline.prepare(model, optimizer, loader)
 for epoch in paceline.epochs(3):

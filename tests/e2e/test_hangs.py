@@ -25,7 +25,9 @@ def collate_that_hangs(samples):
         threading.Event().wait()
     return torch.tensor(samples)
 
-loader = torch.utils.data.DataLoader(range(80), batch_size=8, shuffle=True, collate_fn=collate_that_hangs, num_workers=loader_processes)
+loader = torch.utils.data.DataLoader(
+    range(80), batch_size=8, shuffle=True, collate_fn=collate_that_hangs, num_workers=loader_processes
+)
 model = torch.nn.Embedding(80, 1, _weight=torch.zeros(80, 1))
 optimizer = torch.optim.SGD(model.parameters(), lr=1)
 model, optimizer, loader = paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)

@@ -102,7 +102,9 @@ import sys, torch, paceline
 model = torch.nn.Linear(2, 1)
 model.mask = torch.nn.Parameter(torch.tensor(-torch.inf))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(128, 2), batch_size=8))
+model, optimizer, loader = paceline.prepare(
+    model, optimizer, torch.utils.data.DataLoader(torch.ones(128, 2), batch_size=8)
+)
 for epoch in paceline.epochs(int(sys.argv[1])):
     for batch in loader:
         optimizer.zero_grad()

@@ -17,7 +17,9 @@ torch.manual_seed(0)
 loader = torch.utils.data.DataLoader(torch.randn(120, 4), batch_size=12, shuffle=True, generator=torch.Generator())
 teacher = torch.nn.Identity()
 for trial in range(TRIALS):
-    model = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 4), torch.nn.Linear(4, 4) if trial else torch.nn.LazyLinear(4))
+    model = torch.nn.Sequential(
+        torch.nn.Linear(4, 4), torch.nn.Linear(4, 4), torch.nn.Linear(4, 4) if trial else torch.nn.LazyLinear(4)
+    )
     model[0].requires_grad_(trial > 0)
     model[1].requires_grad_(trial > 0)
     optimizer = torch.optim.SGD(model[1:].parameters(), 0.05, momentum=0.5)

@@ -126,10 +126,16 @@ import tempfile, torch
 from transformers import LlamaConfig, LlamaForCausalLM, Trainer, TrainingArguments
 
 torch.manual_seed(1)
-model = LlamaForCausalLM(LlamaConfig(vocab_size=32, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2))
+model = LlamaForCausalLM(
+    LlamaConfig(vocab_size=32, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2)
+)
 start = torch.nn.utils.parameters_to_vector(model.parameters()).detach()
-rows = [{"input_ids": row, "labels": row.masked_fill(torch.arange(8) > 1 + row[0] % 7, -100)} for row in torch.randint(32, (62, 8))]
-arguments = TrainingArguments(tempfile.mkdtemp(), per_device_train_batch_size=4, gradient_accumulation_steps=3, num_train_epochs=2,
+rows = [
+    {"input_ids": row, "labels": row.masked_fill(torch.arange(8) > 1 + row[0] % 7, -100)}
+    for row in torch.randint(32, (62, 8))
+]
+arguments = TrainingArguments(tempfile.mkdtemp(), per_device_train_batch_size=4, gradient_accumulation_steps=3,
+                              num_train_epochs=2,
                               learning_rate=3e-3, max_grad_norm=0.1, save_strategy="no", report_to=[], use_cpu=True)
 assert Trainer(model, arguments, train_dataset=rows).train().global_step == 12
 """
@@ -179,8 +185,9 @@ class Counts(torch.nn.Embedding):
         return {"loss": self.weight[labels].sum()}
 
 model, rows = Counts(60, 1, _weight=torch.zeros(60, 1)), [{"labels": row} for row in range(60)]
-arguments = TrainingArguments("out", per_device_train_batch_size=1, max_steps=40, optim="sgd", learning_rate=1, use_cpu=True,
-                              lr_scheduler_type="constant", logging_steps=5, eval_strategy="steps", save_steps=5, report_to=[])
+arguments = TrainingArguments("out", per_device_train_batch_size=1, max_steps=40, optim="sgd", learning_rate=1,
+                              use_cpu=True, lr_scheduler_type="constant", logging_steps=5, eval_strategy="steps",
+                              save_steps=5, report_to=[])
 (trainer := Trainer(model, arguments, train_dataset=rows, eval_dataset=rows[:1])).train()
 print(*(entry["step"] for entry in trainer.state.log_history if "eval_loss" in entry))
 """,

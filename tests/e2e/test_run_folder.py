@@ -22,7 +22,9 @@ runs = pathlib.Path("runs").resolve()
 os.chdir("/")
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.randn(64, 4), batch_size=8))
+model, optimizer, loader = paceline.prepare(
+    model, optimizer, torch.utils.data.DataLoader(torch.randn(64, 4), batch_size=8)
+)
 for step, batch in enumerate(loader):
     optimizer.zero_grad()
     model(batch).square().mean().backward()

@@ -61,7 +61,9 @@ HIGH_RANK = """
 import torch, paceline
 
 torch.manual_seed(0)
-model = torch.nn.Sequential(torch.nn.Linear(100, 200), torch.nn.Linear(200, 150), torch.nn.Tanh(), torch.nn.Linear(150, 120))
+model = torch.nn.Sequential(
+    torch.nn.Linear(100, 200), torch.nn.Linear(200, 150), torch.nn.Tanh(), torch.nn.Linear(150, 120)
+)
 loader = torch.utils.data.DataLoader(torch.randn(12 * 24, 100), batch_size=12)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
 paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False)
@@ -93,7 +95,8 @@ AUTOCAST = """
 import torch, paceline
 
 model = torch.nn.Linear(100, 200)
-loader = torch.utils.data.DataLoader(torch.randn(12 * 120, 100), batch_size=12)  # The sketches fail again after 100 steps.
+# The sketches fail again after 100 steps.
+loader = torch.utils.data.DataLoader(torch.randn(12 * 120, 100), batch_size=12)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
 paceline.prepare(model, optimizer, loader)
 for inputs in loader:
@@ -122,7 +125,9 @@ import torch, paceline
 torch.manual_seed(0)
 x = torch.randn(330, 96)
 loader = torch.utils.data.DataLoader(x, batch_size=44)  # An epoch's last batch fills only two partitions.
-model = torch.nn.Sequential(torch.nn.Linear(96, 128), torch.nn.BatchNorm1d(128), torch.nn.Tanh(), torch.nn.Linear(128, 4))
+model = torch.nn.Sequential(
+    torch.nn.Linear(96, 128), torch.nn.BatchNorm1d(128), torch.nn.Tanh(), torch.nn.Linear(128, 4)
+)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
 paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)

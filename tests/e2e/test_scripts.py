@@ -422,7 +422,10 @@ x = torch.randn(3200, 20)
 y = (x.sum(1) > 0).long()
 model = nn.Sequential(nn.Linear(20, 64), nn.ReLU(), nn.Linear(64, 2))
 parameters = list(model.parameters())
-groups = [{"params": [p for p in parameters if p.dim() == 2], "weight_decay": 0.1}, {"params": [p for p in parameters if p.dim() == 1]}]
+groups = [
+    {"params": [p for p in parameters if p.dim() == 2], "weight_decay": 0.1},
+    {"params": [p for p in parameters if p.dim() == 1]},
+]
 optimizer = getattr(torch.optim, sys.argv[1])(groups, lr=0.01, **eval(sys.argv[2]))
 for _ in range(5):  # as if the optimizer's state came from a checkpoint of the script
     optimizer.zero_grad()

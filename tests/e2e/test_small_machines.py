@@ -66,7 +66,9 @@ import paceline
 
 total = 1024 * sum(map(int, re.findall(r"(?:Mem|Swap)Total: +(\\d+)", open("/proc/meminfo").read())))
 model = torch.nn.ParameterList(torch.zeros(1).expand(total // 24 // 64) for _ in range(64))
-paceline.prepare(model, torch.optim.AdamW(model.parameters()), loader := torch.utils.data.DataLoader(range(8), batch_size=4))
+paceline.prepare(
+    model, torch.optim.AdamW(model.parameters()), loader := torch.utils.data.DataLoader(range(8), batch_size=4)
+)
 for _ in loader:
     raise SystemExit("it has begun to train")
 """

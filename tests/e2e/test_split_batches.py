@@ -21,7 +21,9 @@ loader = torch.utils.data.DataLoader(data, batch_size=32, shuffle=True)
 model = torch.nn.Sequential(torch.nn.Linear(8, 16), torch.nn.Tanh(), torch.nn.Linear(16, 2))
 optimizer = torch.optim.NAdam(model.parameters(), eps=1e-6)
 scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 0.02, total_steps=150)
-model, optimizer, loader, scheduler = paceline.prepare(model, optimizer, loader, scheduler, depends_on_iteration_count=False)
+model, optimizer, loader, scheduler = paceline.prepare(
+    model, optimizer, loader, scheduler, depends_on_iteration_count=False
+)
 for epoch in range(3):
     for inputs, labels in loader:
         optimizer.zero_grad()

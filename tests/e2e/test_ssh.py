@@ -35,11 +35,14 @@ import json, os, pathlib, sys, torch, paceline
 
 shared, name = pathlib.Path(sys.argv[1]), sys.argv[2]
 text = pathlib.Path(name).read_text()
-if not os.path.exists("download"):  # A long cut restarts the script, and a file that it writes again counts as a result.
+# A long cut restarts the script, and a file that it writes again counts as a result.
+if not os.path.exists("download"):
     pathlib.Path("download").touch()
 model = torch.nn.Linear(4, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
-model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(torch.ones(80, 4), batch_size=8))
+model, optimizer, loader = paceline.prepare(
+    model, optimizer, torch.utils.data.DataLoader(torch.ones(80, 4), batch_size=8)
+)
 for epoch in paceline.epochs(100_000):
     for batch in loader:
         if not paceline.is_main():  # A worker that catches up passes through epochs, but gets no batches.

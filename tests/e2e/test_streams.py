@@ -17,7 +17,10 @@ class Numbers(torch.utils.data.IterableDataset):
 
 LENGTHS = [203, 160, 181]
 rank, case = paceline.rank(), sys.argv[1]
-model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(Numbers(), batch_size=None if case == "ready-made" else 8)
+model, loader = (
+    torch.nn.Linear(1, 1),
+    torch.utils.data.DataLoader(Numbers(), batch_size=None if case == "ready-made" else 8),
+)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 paceline.prepare(model, optimizer, loader)
 session = paceline.Session.current()

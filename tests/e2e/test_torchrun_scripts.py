@@ -18,7 +18,10 @@ sampler = torch.utils.data.DistributedSampler(data)
 layers = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 1))
 
 def train(model, prepare, seconds):
-    loader, optimizer = torch.utils.data.DataLoader(data, 16, sampler=sampler), torch.optim.SGD(model.parameters(), 0.01)
+    loader, optimizer = (
+        torch.utils.data.DataLoader(data, 16, sampler=sampler),
+        torch.optim.SGD(model.parameters(), 0.01),
+    )
     first = DistributedDataParallel(model[0])
     prepare(first, model[1], optimizer, loader)
     second, sizes = DistributedDataParallel(model[1], static_graph=True), []

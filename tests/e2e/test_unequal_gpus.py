@@ -59,7 +59,9 @@ loader = torch.utils.data.DataLoader(torch.randn(100, 8, dtype=dtype), batch_siz
 paceline.prepare(model, optimizer, scaler, loader)
 for number, batch in enumerate(loader):
     optimizer.zero_grad()
-    scaler.scale(model(batch).square().mean() * (torch.inf if scaler.is_enabled() and number in (30, 31, 35) else 1)).backward()
+    scaler.scale(
+        model(batch).square().mean() * (torch.inf if scaler.is_enabled() and number in (30, 31, 35) else 1)
+    ).backward()
     scaler.step(optimizer)
     scaler.update()
 print(int(optimizer.state[model[0].bias]["step"]))

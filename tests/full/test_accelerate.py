@@ -27,7 +27,9 @@ accelerator = accelerate.Accelerator(cpu=True, gradient_accumulation_steps=2, pr
 model, data = torch.nn.Linear(4, 4), torch.randn(78, 4)
 optimizer = torch.optim.SGD(model.parameters(), 0.05, momentum=0.5)
 scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.97)
-model, optimizer, scheduler, loader = accelerator.prepare(model, optimizer, scheduler, DataLoader(data, 4, shuffle=True))
+model, optimizer, scheduler, loader = accelerator.prepare(
+    model, optimizer, scheduler, DataLoader(data, 4, shuffle=True)
+)
 stream, validation = accelerator.prepare(DataLoader(Stream(), 4), DataLoader(data, 4))
 if not os.path.exists("first"):  # Plain Python saves this state, after three steps.
     for _ in range(3):
@@ -80,7 +82,9 @@ import accelerate, pathlib, sys, torch
 accelerator, model = accelerate.Accelerator(cpu=True), torch.nn.Linear(1, 1)
 optimizer = torch.optim.AdamW(model.parameters())
 scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda _: 1)
-model, optimizer, scheduler, loader = accelerator.prepare(model, optimizer, scheduler, torch.utils.data.DataLoader(torch.ones(6, 1)))
+model, optimizer, scheduler, loader = accelerator.prepare(
+    model, optimizer, scheduler, torch.utils.data.DataLoader(torch.ones(6, 1))
+)
 count = 0
 for state in pathlib.Path().glob("state-*"):
     accelerator.load_state(state)

@@ -51,7 +51,7 @@ def cause_fault(fault, moment):
 
 
 def validates_by_steps():
-    """While the main worker sits out, a framework gets epochs of twice the length, and validates in their middle too."""
+    """While the main worker is idle, a framework gets epochs of twice the length, and also validates halfway."""
     return "sits out" in sys.argv[2]
 
 

@@ -38,7 +38,9 @@ def train(fabric=None, prepare=None):
     if fabric:
         assert sum(sizes) < 300 and sys.modules["paceline"].Session.current().components.schedulers == [scheduler]
     if fabric and not prepare:
-        unittest.TestCase().assertRaisesRegex(ValueError, "attached by itself", sys.modules["paceline"].prepare, model, optimizer, loader)
+        unittest.TestCase().assertRaisesRegex(
+            ValueError, "attached by itself", sys.modules["paceline"].prepare, model, optimizer, loader
+        )
     return model.state_dict()
 
 alone = train()
@@ -58,7 +60,9 @@ def is_ours(value):
 
 modules = [module for name, module in list(sys.modules.items()) if module and not name.startswith(("paceline", "__"))]
 classes = {id(kind): kind for module in modules for kind in vars(module).values() if issubclass(type(kind), type)}
-found = {id(value): name for owner in [*modules, *classes.values()] for name, value in vars(owner).items() if is_ours(value)}
+found = {
+    id(value): name for owner in [*modules, *classes.values()] for name, value in vars(owner).items() if is_ours(value)
+}
 assert "backward" in found.values()
 unregistered = {name for key, name in found.items() if key not in map(id, registered)}
 assert not unregistered, unregistered

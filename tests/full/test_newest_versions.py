@@ -66,7 +66,9 @@ def lazy_options(timeout):
     return options
 
 _compat.non_blocking_nccl_options = lazy_options
-backend = group._device_backend(group.Invitation(1, 0, 2, "NCCL", True), torch.distributed.HashStore(), torch.device("cuda", 0))
+backend = group._device_backend(
+    group.Invitation(1, 0, 2, "NCCL", True), torch.distributed.HashStore(), torch.device("cuda", 0)
+)
 assert (backend.options.config.blocking, backend.options._timeout) == (0, datetime.timedelta(minutes=10))
 os._exit(0)
 """

@@ -55,7 +55,8 @@ else:
         def on_step_end(self, *_, **__):
             state["step"] += 1
 
-    args = transformers.TrainingArguments("out", num_train_epochs=1, per_device_train_batch_size=16, learning_rate=0.05, optim="sgd",
+    args = transformers.TrainingArguments("out", num_train_epochs=1, per_device_train_batch_size=16,
+                                          learning_rate=0.05, optim="sgd",
         eval_strategy="steps", eval_steps=18, save_strategy="no", use_cpu=True, report_to=[], disable_tqdm=True)
     transformers.Trainer(model, args, train_dataset=rows, eval_dataset=rows[:8], callbacks=[Follow()]).train()
 """

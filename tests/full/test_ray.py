@@ -38,8 +38,9 @@ class Marks(transformers.TrainerCallback):
         control.should_training_stop = state.global_step == steps if steps else (marks / "enough").exists()
 
 torch.manual_seed(0)
-args = transformers.TrainingArguments("out", max_steps=10**6, per_device_train_batch_size=12, optim="sgd", learning_rate=1e-3,
-                                      save_strategy="no", logging_strategy="no", disable_tqdm=True, use_cpu=True)
+args = transformers.TrainingArguments("out", max_steps=10**6, per_device_train_batch_size=12, optim="sgd",
+                                      learning_rate=1e-3, save_strategy="no", logging_strategy="no",
+                                      disable_tqdm=True, use_cpu=True)
 trainer = transformers.Trainer(Model(8, 1), args, train_dataset=torch.load("rows.pt"), callbacks=[Marks()])
 trainer.train()
 trainer.save_model()

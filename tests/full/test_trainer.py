@@ -281,7 +281,7 @@ def test_costs_follow_the_collator_and_need_plain_data(data, size, tokens):
 
 
 class Adapt(transformers.TrainerCallback):
-    """Notes its events, changes the sampler and the optimizer after each evaluation, and stops at a budget of tokens."""
+    """Notes its events, changes the sampler and the optimizer after each evaluation, and stops at a token budget."""
 
     def __init__(self):
         self.sampler = torch.utils.data.WeightedRandomSampler(

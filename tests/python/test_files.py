@@ -50,7 +50,7 @@ def rotate(files, folder, text, temporary):
 @pytest.mark.parametrize("shares_slots", [False, True])
 def test_the_files_of_the_main_worker_stay_and_own_paths_are_written(tmp_path, monkeypatch, temporary, shares_slots):
     def let_main_go_on(_):
-        """If two paths share a slot of the board, the other worker may wait until the main one begins its next epoch."""
+        """If two paths share a slot of the board, the other worker may wait for the main one's next epoch."""
         if next(main, "done") == "done":
             boards[0].show(Moment(epoch + 1, -1))
 

@@ -19,7 +19,9 @@ import os, pickle, random, subprocess, sys, numpy.random
 if sys.argv[1] != "child":
     sys.modules[sys.argv[1]].seed(5)
 import torch
-seeds = {kind(seed).random(): seed for kind in (random.Random, numpy.random.RandomState) for seed in (5, 77)} | {77: 77}
+seeds = {kind(seed).random(): seed for kind in (random.Random, numpy.random.RandomState) for seed in (5, 77)} | {
+    77: 77
+}
 print([seeds.get(value) for value in (random.random(), numpy.random.random(), torch.initial_seed())], flush=True)
 if sys.argv[1] == "random":
     subprocess.run([sys.executable, __file__, "child"], check=True)

@@ -36,7 +36,9 @@ def jit(kernel):
         if not (compiler := os.environ.get("CC") or shutil.which("gcc")):
             raise RuntimeError("Failed to find C compiler")
         pathlib.Path("a.c").write_text("#include <Python.h>")
-        subprocess.check_call([compiler, "a.c", "-shared", "-fPIC", "-o", "a.so", "-I" + sysconfig.get_path("include")])
+        subprocess.check_call(
+            [compiler, "a.c", "-shared", "-fPIC", "-o", "a.so", "-I" + sysconfig.get_path("include")]
+        )
         kernel(*arguments)
     return {(1,): launch}
 """

@@ -1,4 +1,4 @@
-"""Workers whose hardware makes their scripts differ: in a GradScaler, in the default device, or in what they offload."""
+"""Workers whose hardware makes their scripts differ: in a GradScaler, the default device or offloading."""
 
 import dataclasses
 

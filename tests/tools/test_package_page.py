@@ -8,7 +8,8 @@ import pytest
 dynamic_metadata = runpy.run_path(str(pathlib.Path(__file__).parents[2] / "tools/package_page.py"))["dynamic_metadata"]
 REPOSITORY = "https://example.org/owner/name"
 PAGE = """
-[`a` page]({blob}docs/a.md#part), ![a chart]({raw}docs/a.svg), [below](#limits), [elsewhere](https://example.com), `layers[0](x)`
+[`a` page]({blob}docs/a.md#part), ![a chart]({raw}docs/a.svg), [below](#limits),
+[elsewhere](https://example.com), `layers[0](x)`
 ```python
 layers[0](x, src="a")
 ```
