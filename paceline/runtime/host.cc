@@ -280,7 +280,8 @@ void Host::take(Children::News news) {
     if (auto frame = parse_frame(made->json); frame && is_current) show(std::move(*frame));
   } else if (const auto* told = std::get_if<Notice>(&event)) {
     // The coordinator's own host has shown its warnings already.
-    if (!told->is_relayed || !is_current) notice(view_.with_machines(told->text), told->topic);
+    if (!told->is_relayed || !is_current)
+      notice(view_.with_machine(told->text, told->topic), told->topic);
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);

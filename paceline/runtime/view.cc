@@ -85,21 +85,11 @@ HostNames View::names() const {
   return names;
 }
 
-std::string View::with_machines(std::string text) const {
-  constexpr std::string_view kWord = "worker ";
-  if (map->hosts.size() == 1) return text;
+std::string View::with_machine(const std::string& text, core::Topic topic) const {
+  if (!topic.rank || map->hosts.size() == 1) return text;
   const std::vector<std::string> machines = names().of_workers;
-  for (std::size_t at = text.find(kWord); at < text.find(": "); at = text.find(kWord, at)) {
-    const std::size_t digits = at + kWord.size();
-    at = std::min(text.find_first_of(" ,.:;", digits), text.size());
-    const std::uint64_t rank =
-        parse_uint(text.substr(digits, at - digits)).value_or(machines.size());
-    if (rank >= machines.size() || text.substr(at).starts_with(" on ")) continue;
-    const std::string place = cat(" on ", machines[rank]);
-    text.insert(at, place);
-    at += place.size();
-  }
-  return text;
+  if (*topic.rank >= machines.size() || machines[*topic.rank].empty()) return text;
+  return cat(machines[*topic.rank], ": ", text);
 }
 
 Json View::complete(Json status) const {

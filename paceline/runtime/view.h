@@ -6,6 +6,7 @@
 #include <string>
 
 #include "paceline/cluster/cluster_map.h"
+#include "paceline/core/topic.h"
 #include "paceline/net/gateway.h"
 #include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"
@@ -25,9 +26,8 @@ struct View {
   net::Routes routes() const;
   HostNames names() const;
   // A coordinator speaks of ranks, and the user thinks of machines. In a run of several hosts, this
-  // turns "worker 1 is out" into "worker 1 on gpubox is out". Text behind a colon may quote a log,
-  // and stays as it is.
-  std::string with_machines(std::string text) const;
+  // turns "worker 1 is out" into "gpubox: worker 1 is out", if the topic names the worker.
+  std::string with_machine(const std::string& text, core::Topic topic) const;
   // Adds the hosts to a coordinator's status. Without a leader the phase becomes "waiting".
   report::Json complete(report::Json status) const;
   report::Json map_json() const;  // Without secrets.

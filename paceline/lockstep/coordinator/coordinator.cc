@@ -194,7 +194,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
     const std::string why = to_string(admitted.error());
     // The worker's own host shows the reason too.
     run_.out.log(run_.roster.is_remote(worker) ? Level::Warning : Level::Info,
-                 cat("refused ", to_string(node), ": ", why));
+                 cat("refused ", to_string(node), ": ", why), about(node));
     return run_.out.send(node, protocol::Expelled{0, why});
   }
   note_profile(run_.metrics.for_alerts(), run_.out, worker, script.profile, script_->profile);

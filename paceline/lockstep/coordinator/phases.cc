@@ -127,8 +127,10 @@ bool Phases::is_gathering() {
     if (member != nullptr && member->report && run_.links.is_known(worker)) return true;
     if (member == nullptr && !outsiders_.contains(worker)) return true;
     if (run_.out.now() - began_ < kGather) return false;
-    run_.out.log(Level::Warning, cat("worker ", worker, " stays out until its script reaches the ",
-                                     "phase that has begun at step ", current_.step));
+    run_.out.log(Level::Warning,
+                 cat("worker ", worker, " stays out until its script reaches the ",
+                     "phase that has begun at step ", current_.step),
+                 about(worker));
     return true;
   });
   return !expected_.empty();
@@ -188,7 +190,7 @@ void Phases::dismiss(WorkerId worker) {
     return;
   }
   run_.out.log(run_.roster.is_remote(worker) ? Level::Warning : Level::Info,
-               cat("worker ", worker, " stays out. It ", why));
+               cat("worker ", worker, " stays out. It ", why), about(worker));
   run_.out.send(worker_node(worker), protocol::Expelled{0, cat("it ", why)});
 }
 

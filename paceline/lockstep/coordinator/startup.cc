@@ -99,8 +99,10 @@ std::optional<Stop> Startup::advance(bool has_script, bool is_ending) {
                     join(names), " missing; see logs/ of the run")};
   }
   if (!names.empty() && reminder_.is_due(run_.out.now())) {
-    run_.out.log(Level::Warning, cat("still waiting for ", join(names), " after ",
-                                     seconds_text(waited), " (up to ", seconds_text(limit), ")"));
+    run_.out.log(Level::Warning,
+                 cat("still waiting for ", join(names), " after ", seconds_text(waited), " (up to ",
+                     seconds_text(limit), ")"),
+                 names.size() == 1 ? about(*awaited.begin()) : Topic{});
   }
   return std::nullopt;
 }

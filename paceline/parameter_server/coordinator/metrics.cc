@@ -100,7 +100,8 @@ void Metrics::note_problem(WorkerId id, const protocol::Progress& progress) {
   const std::string problem = progress.problem.substr(0, kMaxProblem);
   const bool is_new = std::exchange(problems_[id], problem) != problem;
   out_.log(is_new ? Level::Warning : Level::Info,
-           cat("worker ", id, " has no gradient at its step ", progress.step, ": ", problem));
+           cat("worker ", id, " has no gradient at its step ", progress.step, ": ", problem),
+           about(id));
   for (Skipped& skipped : stats_.skipped) {
     if (skipped.worker == id && skipped.step == progress.step) skipped.why = problem;
   }

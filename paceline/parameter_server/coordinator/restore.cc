@@ -39,7 +39,8 @@ void Restore::forget(WorkerId worker) {
 
 void Restore::reject(WorkerId worker, const std::string& why) {
   parts_.out.log(Level::Warning,
-                 cat("the run goes on without the weights of worker ", worker, ": ", why));
+                 cat("the run goes on without the weights of worker ", worker, ": ", why),
+                 about(worker));
   rejected_.insert(worker);
   forget(worker);
 }

@@ -91,7 +91,8 @@ void Liveness::count_violation(WorkerId worker) {
                    " times, and stays out of the run",
                    run_.roster.is_remote(worker)
                        ? ". If you do not trust its machine, type `paceline remove MACHINE`"
-                       : ""));
+                       : ""),
+               about(worker));
 }
 
 void Liveness::died(const ProcessDied& died) {

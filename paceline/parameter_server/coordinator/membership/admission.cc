@@ -60,7 +60,8 @@ void Admission::server_answered(std::uint32_t server, std::uint64_t ping) {
 void Admission::refuse(NodeId node, const std::string& why) {
   // The process's own host shows the reason too.
   const bool is_remote = node.role == Role::Worker && roster_.is_remote({node.index});
-  out_.log(is_remote ? Level::Warning : Level::Info, cat("refused ", to_string(node), ": ", why));
+  out_.log(is_remote ? Level::Warning : Level::Info, cat("refused ", to_string(node), ": ", why),
+           about(node));
   out_.send(node, protocol::Expelled{0, why});
 }
 
