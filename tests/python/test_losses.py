@@ -229,7 +229,7 @@ def test_whole_micro_batches_are_announced_and_the_named_option_slices_them(spli
                 optimizer.zero_grad()
 
     (run := FakeRun(lambda _: [4, 4])).train(script, 2)
-    is_announced = "by about 29 %. --split-batches on" in run.findings.get((Effect.NOTE, "uneven_loss"), "")
+    is_announced = "by about 29%. --split-batches on" in run.findings.get((Effect.NOTE, "uneven_loss"), "")
     assert is_announced == (WHOLE in run.findings) == (not split_batches)
 
 

@@ -5,15 +5,14 @@ from __future__ import annotations
 import dataclasses
 import json
 import time
-from typing import Any
 
 from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument, Unavailable
 
 _MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
-_PATIENCE = 10.0  # seconds. A new coordinator answers within this time.
-_READING = 300.0  # seconds. A coordinator reads a large checkpoint within this time.
+_ANSWER_TIMEOUT = 10.0  # seconds. A new coordinator answers within this time.
+_CHECKPOINT_TIMEOUT = 300.0  # seconds. A coordinator reads a large checkpoint within this time.
 # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
 _POLL_SECONDS = 0.02
 
@@ -33,22 +32,20 @@ class Batching:
     origin
         What `origin.describe` has returned.
     search
-        `Session.search` as JSON. It is None if that was too long to travel.
+        `Session.search` as JSON. It is None if that was too long to send.
     """
 
     batch_size: int = 0
     accumulation: int = 1
     length: int = 0
-    origin: Any = None
+    origin: object = None
     search: str | None = None
 
     def require_same_steps(self, own: Batching) -> None:
         """Refuses a script with other batches. It would derive another learning rate and schedule from them."""
-        if (
-            self.batch_size
-            and own.batch_size
-            and (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation)
-        ):
+        if not self.batch_size or not own.batch_size:
+            return
+        if (self.batch_size, self.accumulation) != (own.batch_size, own.accumulation):
             raise InvalidArgument(
                 f"a step of the run has {self.accumulation} x {self.batch_size} samples, "
                 f"and a step of this script has {own.accumulation} x {own.batch_size}",
@@ -61,21 +58,23 @@ class Batching:
         is_alike = (self.batch_size, self.accumulation) == (own.batch_size, own.accumulation)
         return is_alike and self.length != own.length and min(self.length, own.length) > 0
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, object]:
         values = dataclasses.asdict(self)
         if len(json.dumps(values)) > _MAX_TEXT:
             values["search"] = None
         return values
 
     @classmethod
-    def from_json(cls, values: Any) -> Batching | None:
+    def from_json(cls, values: object) -> Batching | None:
         """Returns None unless the values are those of `to_json`."""
-        names = ("batch_size", "accumulation", "length")
-        if isinstance(values, dict) and all(
-            isinstance(values.get(name), int) and 0 <= values[name] < 2**62 for name in names
-        ):
-            return cls(*(values[name] for name in names), values.get("origin")) if values["accumulation"] else None  # type: ignore[call-arg]
-        return None
+        if not isinstance(values, dict):
+            return None
+        for name in ("batch_size", "accumulation", "length"):
+            if not isinstance(values.get(name), int) or not 0 <= values[name] < 2**62:
+                return None
+        if not values["accumulation"]:
+            return None
+        return cls(values["batch_size"], values["accumulation"], values["length"], values.get("origin"))
 
 
 def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | None, int]:
@@ -88,19 +87,17 @@ def ask_run(settings: Settings, training: int, waits: bool) -> tuple[Batching | 
     began = answered = time.monotonic()
     needs_checkpoint = waits and settings.is_resumed and "data" in settings.accepted_topics
     while settings.folder:
-        awaits_checkpoint = needs_checkpoint and time.monotonic() < began + _READING
+        awaits_checkpoint = needs_checkpoint and time.monotonic() < began + _CHECKPOINT_TIMEOUT
         try:
             status = environment.ask_for_status(settings)
         except Unavailable:
-            if not awaits_checkpoint and (not settings.is_remote or time.monotonic() > answered + _PATIENCE):
+            may_still_answer = settings.is_remote and time.monotonic() <= answered + _ANSWER_TIMEOUT
+            if not awaits_checkpoint and not may_still_answer:
                 break
         else:
             answered, batching = time.monotonic(), Batching.from_json(status.get("batching"))
-            if (
-                batching
-                or not (awaits_checkpoint or (waits and settings.is_remote))
-                or status.get("phase") != "starting"
-            ):
+            may_wait = awaits_checkpoint or (waits and settings.is_remote)
+            if batching or not may_wait or status.get("phase") != "starting":
                 limits = (
                     worker.get("limit") for worker in status.get("workers", []) if worker.get("rank") == settings.rank
                 )

@@ -22,8 +22,8 @@ import re
 import sys
 import types
 import zlib
-from collections.abc import Iterator, Mapping, Sequence, Sized
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from typing import Any, TypeVar
 
 import numpy
 import torch
@@ -36,6 +36,8 @@ from paceline._data.stream import Stream
 from paceline._state import instances
 from paceline._state.components import Components
 from paceline._state.state import own_attributes
+
+T = TypeVar("T")
 
 _PACKAGES = (
     "torch",
@@ -74,7 +76,7 @@ class Fact:
 
 
 def collect(
-    components: Components, loader: data.DataLoader[Any] | None, epoch: int, settings: Mapping[str, object]
+    components: Components, loader: data.DataLoader[object] | None, epoch: int, settings: Mapping[str, object]
 ) -> list[Fact]:
     """`settings` has what a framework adds to the optimizer, such as clipping."""
     editable = is_fresh(components)
@@ -126,7 +128,7 @@ def of_stream(stream: Stream, step: int = 0) -> list[Fact]:
 # ---- values ----
 
 
-def _leaves(value: object, depth: int = 4) -> list[Any]:
+def _leaves(value: object, depth: int = 4) -> list[object]:
     """Returns the numbers and words of a setting. Raises TypeError if it holds anything else."""
     if isinstance(value, (torch.Tensor, numpy.ndarray, numpy.generic)) and math.prod(value.shape) <= 1000:
         value = value.tolist()
@@ -148,16 +150,17 @@ def _setting(topic: str, name: str, values: Sequence[object], is_rate: bool = Fa
     except TypeError:
         return
     leaves = [leaf for group in (groups[:1] if groups.count(groups[0]) == len(groups) else groups) for leaf in group]
-    are_numbers = all(type(leaf) in (int, float) and abs(leaf) < 1e300 for leaf in leaves)
+    plain = [leaf for leaf in leaves if type(leaf) is int or type(leaf) is float]
+    are_numbers = len(plain) == len(leaves) and all(abs(number) < 1e300 for number in plain)
     text = samples.shorten(
         ", ".join(f"{leaf:.7g}" if isinstance(leaf, float) else str(leaf) for leaf in leaves) or "empty"
     )
-    # Only rates need numbers: in the distance of two vectors, a large number would hide the difference of a small one.
-    rates = [float(leaf) for leaf in leaves] if are_numbers and (is_rate or len(leaves) == 1) else []
+    # Only learning rates are compared as vectors. In other settings, a large value would hide a change of a small one.
+    rates = [float(number) for number in plain] if are_numbers and (is_rate or len(leaves) == 1) else []
     yield Fact(topic, name, text, rates, _ROUNDING)
 
 
-def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:
+def _named(objects: Sequence[T], word: str) -> Iterator[tuple[str, T]]:
     """Yields each object with a name.
 
     The name includes its kind, because only the settings of one kind are comparable.
@@ -166,14 +169,14 @@ def _named(objects: Sequence[Any], word: str) -> Iterator[tuple[str, Any]]:
         yield type(component).__name__ + (f" ({word} {number})" if len(objects) > 1 else ""), component
 
 
-def _kinds(objects: Sequence[Any]) -> str:
+def _kinds(objects: Sequence[object]) -> str:
     return samples.shorten(", ".join(type(component).__name__ for component in objects) or "none")
 
 
 # ---- data ----
 
 
-def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
+def _data_facts(loader: data.DataLoader[object], epoch: int) -> Iterator[Fact]:
     sampler = getattr(loader.batch_sampler, "sampler", loader.sampler)
     found: list[tuple[str, Any]] = [("the training set", loader.dataset)]
     subsets = [("the sampler", sampler.indices)] if isinstance(sampler, data.SubsetRandomSampler) else []
@@ -197,7 +200,8 @@ def _data_facts(loader: data.DataLoader[Any], epoch: int) -> Iterator[Fact]:
     yield Fact(
         "data", "the loader's order", "sequential" if isinstance(sampler, data.SequentialSampler) else "shuffled"
     )
-    if isinstance(drops := getattr(loader.batch_sampler, "drop_last", None), bool):
+    drops = getattr(loader.batch_sampler, "drop_last", None)
+    if isinstance(drops, bool):
         yield Fact("data", "the loader's drop_last", str(drops))
     if isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
         for name, content in samples.read_some(loader).items():
@@ -216,7 +220,7 @@ def is_fresh(components: Components) -> bool:
     return all(_is_fresh(optimizer, components.schedulers) for optimizer in components.optimizers)
 
 
-def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
+def _is_fresh(optimizer: Optimizer, schedulers: Sequence[object]) -> bool:
     """Returns False if the script has loaded a checkpoint. Then the groups have the settings of some later step."""
     has_stepped = any(
         state and float(state.get("step", 1)) for state in optimizer.state.values() if isinstance(state, dict)
@@ -225,7 +229,7 @@ def _is_fresh(optimizer: Optimizer, schedulers: Sequence[Any]) -> bool:
     return not is_loaded and all(getattr(scheduler, "last_epoch", 0) <= 0 for scheduler in schedulers)
 
 
-def _structure_facts(optimizers: Sequence[Optimizer], schedulers: Sequence[Any]) -> Iterator[Fact]:
+def _structure_facts(optimizers: Sequence[Optimizer], schedulers: Sequence[object]) -> Iterator[Fact]:
     """These facts decide which state a checkpoint has, so a resume cannot change them."""
     yield Fact("optimizer", "the optimizer", _kinds(optimizers))
     for name, optimizer in _named(optimizers, "optimizer"):
@@ -239,7 +243,7 @@ def _optimizer_facts(components: Components) -> Iterator[Fact]:
         groups, defaults = optimizer.param_groups, getattr(optimizer, "defaults", None) or {}
         keys = {key for group in groups for key in group}
         changing = set() if _is_fresh(optimizer, components.schedulers) else keys - (_RATES - {"lr"})
-        # A scheduler has set the rate of its first step, which may follow from the batch size.
+        # A scheduler has set the learning rate of its first step, which may follow from the batch size.
         if "initial_lr" in keys:
             changing |= {"lr", "momentum", "betas"} if "max_momentum" in keys else {"lr"}
         for key in sorted(defaults.keys() - _NO_OPTIMIZER_SETTINGS):
@@ -270,18 +274,16 @@ def _average_facts(components: Components) -> Iterator[Fact]:
                 yield from _setting("optimizer", f"the {key} of {name}", [values[key]])
 
 
-def _schedule_facts(schedulers: Sequence[Any]) -> Iterator[Fact]:
+def _schedule_facts(schedulers: Sequence[object]) -> Iterator[Fact]:
     for name, scheduler in _named(schedulers, "scheduler"):
         values = {key.lstrip("_"): value for key, value in getattr(scheduler, "__dict__", {}).items()}
         keys, arguments = values.keys() - _NO_SCHEDULER_SETTINGS, instances.making_of(scheduler).arguments
         # Nobody knows which of its attributes are its state.
         if not type(scheduler).__module__.startswith("torch.optim."):
-            keys &= (
-                inspect.signature(type(scheduler).__init__).parameters.keys()
-                if getattr(scheduler, "last_epoch", 0) <= 0
-                else set()
-            )
-            arguments = arguments if getattr(scheduler, "last_epoch", 0) <= 0 else {}
+            if getattr(scheduler, "last_epoch", 0) <= 0:
+                keys &= inspect.signature(type(scheduler).__init__).parameters.keys()
+            else:
+                keys, arguments = set(), {}
         if arguments:  # They say the same as this list of OneCycleLR, in words that the user knows.
             keys.discard("schedule_phases")
         for key in sorted(keys):
@@ -301,7 +303,7 @@ def _schedule_facts(schedulers: Sequence[Any]) -> Iterator[Fact]:
                 yield from _setting("schedule", f"the factor of {name} at step {step}", factors)
 
 
-def _without_effects(function: Any) -> Any:
+def _without_effects(function: Callable[[int], float]) -> Callable[[int], float]:
     """Returns a copy of a function, because the original may count its calls."""
     if isinstance(function, types.MethodType):
         return types.MethodType(function.__func__, copy.copy(function.__self__))

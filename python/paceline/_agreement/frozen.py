@@ -1,6 +1,6 @@
 """Describes the frozen tensors, so that the run can tell rounding from other weights.
 
-PiSSA, LoftQ and merged adapters compute frozen weights on the card, so their last bits differ between machines. Each
+PiSSA, LoftQ and merged adapters compute frozen weights on the GPU, so their last bits differ between machines. Each
 tensor therefore gets a projection: a few sums of all its values with random signs. Two projections are about as far
 apart as their tensors.
 """
@@ -18,11 +18,11 @@ import torch
 from paceline._agreement.facts import Fact
 from paceline._state.tensors import bit_sums
 
-_SUMS = 16  # Numbers in a projection.
+_SUMS = 16  # Floats in a projection.
 # Shape of the values that one call adds up. A layer's columns do not line up with this width.
 _WIDTH, _ROWS = 257 * _SUMS, 256
 _MAX_FACTS = 2048  # Above this number, tensors of one kind share a fact. Each checkpoint keeps all facts.
-_LEAST_ROUNDING = 2e-3  # Relative error of a float32 tensor that a card has computed with TF32.
+_MIN_ROUNDING = 2e-3  # Relative error of a float32 tensor that a GPU has computed with TF32.
 _ROUNDED_BYTES = 0.02  # Share of a quantized tensor's bytes that rounding may move to another level.
 _VOCABULARY = 16_000  # Rows among which one other row may weigh no more than rounding.
 _LARGEST = 1e12  # Limit for values, which keeps their squares finite.
@@ -50,7 +50,7 @@ def _facts_of(name: str, tensor: torch.Tensor) -> Iterator[Fact]:
     if _is_quantized(tensor):
         yield _project(name, layout, values.contiguous().view(-1).view(torch.uint8), math.sqrt(2 * _ROUNDED_BYTES))
     elif values.is_floating_point():
-        rounding = max(torch.finfo(values.dtype).eps, _LEAST_ROUNDING)
+        rounding = max(torch.finfo(values.dtype).eps, _MIN_ROUNDING)
         yield _project(name, layout, values, rounding)
         if values.ndim == 2 and len(values) >= _VOCABULARY:  # A script that adds a token draws this row at random.
             yield _project(f"the last row of {name}", f"a row of {layout}", values[-1], rounding)

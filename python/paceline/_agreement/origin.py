@@ -6,8 +6,6 @@ run.
 
 from __future__ import annotations
 
-from typing import Any
-
 from paceline import _compat
 from paceline._base import advice
 from paceline._state.components import Components
@@ -32,7 +30,7 @@ def describe(components: Components) -> dict[str, int]:
     }
 
 
-def compare(own: dict[str, int], first: Any, counts_epochs: bool, is_resumed: bool) -> str:
+def compare(own: dict[str, int], first: object, counts_epochs: bool, is_resumed: bool) -> str:
     """Returns a warning, or an empty text.
 
     Raises InvalidArgument if a loop that counts its own epochs has begun at another step.

@@ -1,7 +1,7 @@
 """Reads a few samples of a data set, and describes them so that two machines with the same data give the same
 description.
 
-The description travels to the leader. So it has only checksums, and a few projections of each long array.
+The description is sent to the leader. So it has only checksums, and a few projections of each long array.
 """
 
 from __future__ import annotations
@@ -19,13 +19,16 @@ import time
 import warnings
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy
 import torch
 from torch.utils.data import DataLoader
 
 from paceline._data.generators import Generators
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
 
 AUGMENTED = "the augmentation"
 UNSEEDED = f"{AUGMENTED} under a fixed seed"
@@ -35,7 +38,7 @@ _READS = 3  # A part of the samples counts only if all reads of each sample give
 _SECONDS = 1.5  # Time limit for starting reads.
 _MAX_PARTS, _MAX_NUMBERS = 16, 4096  # of one sample, and of one part
 _LARGE = 256  # Size from which an array may be an image, which two decoders give differently.
-_PER_PROJECTION = 32  # Least numbers for each projection, so that nobody can solve for them.
+_PER_PROJECTION = 32  # Minimum number of values for each projection, so that nobody can solve for them.
 _FOLDERS = re.compile(r"(?<![\w.~-])[\w.~-]*/(?:[\w.~@+ -]*/)*")
 
 
@@ -55,7 +58,7 @@ class Content(NamedTuple):
 
     @property
     def fields(self) -> tuple[str, list[float], float]:
-        """The fields that travel."""
+        """The fields that are sent."""
         return self.value, self.numbers, self.tolerance
 
 
@@ -73,7 +76,7 @@ def describe(sample: object) -> dict[str, Content]:
     return dict(part for part, _ in zip(_describe("", sample), range(_MAX_PARTS)))
 
 
-def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
+def read_some(loader: DataLoader[object]) -> dict[str, Content]:
     """Describes the parts of some samples, by names such as "sample 7['label']".
 
     All random generators stay as they are.
@@ -103,7 +106,7 @@ def read_some(loader: DataLoader[Any]) -> dict[str, Content]:
     return found | _IS_RANDOM if random else found
 
 
-def _read(dataset: Any, collate: Callable[[Any], object] = list) -> Iterator[tuple[int, dict[str, Content]]]:
+def _read(dataset: Any, collate: Callable[[list[object]], object] = list) -> Iterator[tuple[int, dict[str, Content]]]:
     deadline, generators = time.monotonic() + _SECONDS, Generators.of_dataset(dataset)
     devices = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []
     # The script meets an error of its data set soon enough, and its sampler may use other keys than numbers.
@@ -119,14 +122,15 @@ def _read(dataset: Any, collate: Callable[[Any], object] = list) -> Iterator[tup
                 if devices:
                     torch.cuda.manual_seed(index)
                 before = generators.digest()
-                parts = describe(sample := dataset[index])
+                sample = dataset[index]
+                parts = describe(sample)
                 if number == _READS:  # A collator may change its samples, or need other batches.
                     with contextlib.suppress(Exception):
                         collate([sample, sample])
                 yield index, parts if generators.digest() == before else parts | _IS_RANDOM
 
 
-def _read_in_child(loader: DataLoader[Any]) -> Iterator[tuple[int, dict[str, Content]]]:
+def _read_in_child(loader: DataLoader[object]) -> Iterator[tuple[int, dict[str, Content]]]:
     """A data set may open its files at the first read. The loader's processes must not inherit and share these."""
     deadline = time.monotonic() + _SECONDS + 0.5
     receiver, sender = multiprocessing.Pipe(duplex=False)
@@ -154,7 +158,7 @@ def _read_in_child(loader: DataLoader[Any]) -> Iterator[tuple[int, dict[str, Con
             os.waitpid(child, 0)
 
 
-def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
+def _describe(key: str, value: object) -> Iterator[tuple[str, Content]]:
     if dataclasses.is_dataclass(value):
         value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, (str, pathlib.PurePath)):  # Each machine may keep its files in another folder.
@@ -164,9 +168,7 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
     elif isinstance(value, Mapping):
         for name in sorted(value, key=str):
             yield from _describe(f"{key}[{shorten(repr(name))}]", value[name])
-    elif isinstance(value, tuple) or (
-        isinstance(value, list) and not all(issubclass(kind, numbers.Real) for kind in set(map(type, value)))
-    ):
+    elif isinstance(value, tuple) or (isinstance(value, list) and not _are_real(value)):
         for number, element in enumerate(value):
             yield from _describe(f"{key}[{number}]", element)
     elif isinstance(value, torch.Tensor):
@@ -174,15 +176,20 @@ def _describe(key: str, value: Any) -> Iterator[tuple[str, Content]]:
             yield from _describe(key, (value.float() if value.is_floating_point() else value).detach().cpu().numpy())
     elif isinstance(value, (numbers.Real, list)) or hasattr(value, "__array_interface__"):
         # An image of Pillow has that.
-        if (array := numpy.asarray(value)).dtype.kind in "biuf":
+        array = numpy.asarray(value)
+        if array.dtype.kind in "biuf":
             yield key, _describe_array(array)
+
+
+def _are_real(values: list[object]) -> bool:
+    return all(issubclass(kind, numbers.Real) for kind in set(map(type, values)))
 
 
 def _checksum(data: bytes) -> Content:
     return Content("", [int(hashlib.sha256(data).hexdigest()[:6], 16)], 0)
 
 
-def _describe_array(array: Any) -> Content:
+def _describe_array(array: NDArray[numpy.generic]) -> Content:
     if array.dtype.kind != "f" and (array.size < _LARGE or array.dtype.itemsize > 1):
         return _checksum(array.astype("<i8").tobytes())
     values = array.flat[:: array.size // _MAX_NUMBERS + 1].astype(float)
@@ -191,7 +198,7 @@ def _describe_array(array: Any) -> Content:
     if count := min(8, len(values) // _PER_PROJECTION):
         values = numpy.cos(numpy.outer(numpy.arange(1, count + 1), numpy.arange(len(values)) ** 2)) @ values
         return Content("", values.tolist(), 0.01 if array.size < _LARGE else 0.1)
-    # Two processors may differ in the last bits, so this rounds to 2 % of the largest number. Pi keeps round numbers
+    # Two processors may differ in the last bits, so this rounds to 2% of the largest value. Pi keeps round numbers
     # off the edges.
     step = float(f"{abs(values).max(initial=1e-6) * numpy.pi / 50:.0e}")
     rounded = (values * numpy.pi / step).round().astype(int).tolist()

@@ -57,7 +57,7 @@ class Enrollment:
     phase: Phase = Phase()
     auditing: Auditing = Auditing()
     # Result of `Batching.to_json`, and the number of the training that it is for.
-    batching: dict[str, Any] | None = None
+    batching: dict[str, object] | None = None
     reads_ahead: int = 0  # Windows that the loader reads ahead.
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
     weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
@@ -223,6 +223,23 @@ class Exchange(Protocol):
         """
 
 
+class TensorViews(Protocol):
+    """A vector with a view for each tensor of a model. `FlatView` in `_state/tensors.py` implements it."""
+
+    vector: torch.Tensor
+    offsets: list[int]
+    views: list[torch.Tensor]
+
+    def values(self, index: int) -> torch.Tensor:
+        """Returns one tensor's view. Unlike `views`, it first fetches a mean that is not in the vector yet."""
+
+    def span(self, bucket: range) -> torch.Tensor: ...
+
+    def load(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None: ...
+
+    def store(self, bucket: Sequence[int], tensors: Sequence[torch.Tensor | None], scale: float = 1.0) -> None: ...
+
+
 @dataclasses.dataclass(frozen=True)
 class Assignment:
     """The worker trains these parts in one optimizer step. Steps count from the run's start."""
@@ -238,10 +255,10 @@ class Assignment:
     screen: Callable[[float], object] | None = None
     rule: PartRule = PartRule()
     has_scaler: bool = False  # Whether any worker of the step has a GradScaler.
-    # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the `FlatView` that takes
-    # the gradient.
-    collective: Callable[[], tuple[Exchange, Any] | None] | None = None
-    flat: Any = None  # A `FlatView` of the exchange's vector that saves copies, if the step allows one.
+    # Begins an all-reduce in place of `exchange`, if that is still possible. It also returns the views that take the
+    # gradient.
+    collective: Callable[[], tuple[Exchange, TensorViews] | None] | None = None
+    flat: TensorViews | None = None  # Views of the exchange's vector that save copies, if the step allows them.
     # Whether the norm for `screen` is only compared with those of the other workers, after the step.
     is_compared: bool = False
     audit: Audit = Audit()
@@ -371,12 +388,12 @@ class ReplicaBackend(_CommonBackend, Protocol):
         """Tells the run the relative cost of each `Enrollment.grain` positions, for full steps from this one on."""
 
     def send_evaluation(self, message: object) -> None:
-        """Sends a tree for `state.pack` from the main worker to the other workers of exact steps, or back.
+        """Sends a tree for `state.pack` from the main worker to the other workers of synchronous steps, or back.
 
         It may get lost.
         """
 
-    def take_evaluations(self) -> list[Any]:
+    def take_evaluations(self) -> list[object]:
         """Returns the messages of `send_evaluation` that have arrived. It does not wait."""
 
     def count_saved(self, seconds: float) -> None:

@@ -14,9 +14,9 @@ from paceline._base.contention import Contention
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# Least seconds between two reads of the kernel's counter. The clock switches a hundred times in a step, mostly in
+# Minimum seconds between two reads of the kernel's counter. The clock switches a hundred times in a step, mostly in
 # quick succession.
-_LEAST_INTERVAL = 0.001
+_MIN_INTERVAL = 0.001
 
 
 class ScriptClock:
@@ -52,7 +52,7 @@ class ScriptClock:
         """Says whose code runs from now on, and returns the earlier value."""
         now, before = self._now(), self._is_overhead
         waited = self._waited_before
-        if self.contention and not (self._is_stopped and is_overhead) and now >= self._asked_at + _LEAST_INTERVAL:
+        if self.contention and not (self._is_stopped and is_overhead) and now >= self._asked_at + _MIN_INTERVAL:
             waited, self._asked_at = self.contention.waited(), now
         if not self._is_stopped:
             self._seconds += now - self._since

@@ -8,7 +8,7 @@ import pathlib
 import threading
 import time
 
-_LEAST_WAIT = 0.03  # Seconds of waiting between two scans of all processes. Linux counts in steps of 10 ms.
+_MIN_WAIT = 0.03  # Seconds of waiting between two scans of all processes. Linux counts in steps of 10 ms.
 _WAIT_OVER_SCAN = 200  # A scan takes some milliseconds on the script's thread, and delays the step of all workers.
 
 
@@ -25,7 +25,7 @@ class Contention:
         self._thread = proc / f"self/task/{threading.get_native_id()}"
         self._counters = os.open(self._thread / "schedstat", os.O_RDONLY)
         self._share = self._waited = 0.0
-        self._until_scan = _LEAST_WAIT
+        self._until_scan = _MIN_WAIT
         self._ticks = self._scan()
 
     def waited(self) -> float:
@@ -44,7 +44,7 @@ class Contention:
             run, everybody = (now - then for now, then in zip(self._ticks, before))
             if everybody > 0:
                 self._share = min(max(run / everybody, 0.0), 1.0)
-            self._until_scan = max(_LEAST_WAIT, _WAIT_OVER_SCAN * (time.thread_time() - began))
+            self._until_scan = max(_MIN_WAIT, _WAIT_OVER_SCAN * (time.thread_time() - began))
         return self._share * seconds
 
     def _scan(self) -> tuple[int, int]:

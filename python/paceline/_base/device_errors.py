@@ -62,7 +62,10 @@ def exit_after(
     The process does not clean up. The run must not take a replica from a broken device, and each call to that device
     may hang.
     """
-    if to_agent < 0 or not (text := find(error)):
+    if to_agent < 0:
+        return
+    text = find(error)
+    if not text:
         return
     environment.library().paceline_device_failed(to_agent, text.encode(errors="replace"), training, *part)
     for stream in (sys.stdout, sys.stderr):

@@ -73,8 +73,10 @@ class Settings:
     @property
     def is_main_now(self) -> bool:
         """Whether this worker prints and saves. If the main worker's machine is lost, the run chooses another one."""
-        if _ask_is_main and self is settings and (answer := _ask_is_main()) >= 0:
-            return answer == 1
+        if _ask_is_main and self is settings:
+            answer = _ask_is_main()
+            if answer >= 0:
+                return answer == 1
         return self.rank == 0 if self.is_main is None else self.is_main
 
     @property

@@ -13,7 +13,6 @@ import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
-from typing import Any
 
 from paceline import _patches
 
@@ -71,7 +70,7 @@ class _FailingExit(SystemExit):
 
     cause: BaseException | None = None  # Exception that the script was handling at such an exit, or the exit itself.
 
-    def __getattribute__(self, name: str) -> Any:
+    def __getattribute__(self, name: str) -> object:
         if name == "code" and sys._getframe().f_back is None:
             _FailingExit.cause = self.__context__ or self
         return super().__getattribute__(name)
@@ -83,10 +82,10 @@ def watch_exit_code() -> None:
     Only the agent sees other exits, once the process has ended.
     """
 
-    def exit_with(usual: Callable[[object], None], code: object = None) -> None:
+    def exit_with(original: Callable[[object], None], code: object = None) -> None:
         if code not in (None, 0) and threading.current_thread() is threading.main_thread():
             raise _FailingExit(code)
-        usual(code)
+        original(code)
 
     _patches.EXIT.wrap(sys, "exit", exit_with)
 

@@ -23,9 +23,9 @@ def install(settings: environment.Settings) -> None:
     # A worker that fails to start closes its own descriptor.
     process, to_agent = os.getpid(), os.dup(settings.to_agent)
 
-    def show(usual: Callable[..., None], kind: type, error: BaseException, trace: TracebackType | None) -> None:
+    def show(original: Callable[..., None], kind: type, error: BaseException, trace: TracebackType | None) -> None:
         if not isinstance(error, Error) or os.getpid() != process:
-            return usual(kind, error, trace)
+            return original(kind, error, trace)
         text = f"{_place_in_script(trace)}{error}"
         environment.library().paceline_refuse(to_agent, text.encode(errors="replace"))
         if not settings.is_main_now:  # This goes to the worker's log. The news of its end quotes the last line.

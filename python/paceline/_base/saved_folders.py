@@ -1,4 +1,4 @@
-"""The main worker lists the folders into which its script saves, so that a launcher can bring those files home.
+"""The main worker lists the folders into which its script saves, so that a launcher can download those files.
 
 It lists folders, because a script renames what it has saved, and writes more files of its model beside it. A folder's
 results are its regular files that have changed since the machine entered the run, except for hidden ones. Other
@@ -23,7 +23,9 @@ _noted: set[str] = set()
 def note_file(file: object) -> None:
     """Takes a path or an open file, and ignores a buffer."""
     path = file if isinstance(file, (str, os.PathLike)) else getattr(file, "name", None)
-    if isinstance(path, (str, os.PathLike)) and (run := _run_folder()):
+    if not isinstance(path, (str, os.PathLike)):
+        return
+    if run := _run_folder():
         name = os.path.realpath(os.fsdecode(path))
         folder = os.path.dirname(name)
         _note(run, name if _is_common(folder) else folder)
@@ -32,7 +34,9 @@ def note_file(file: object) -> None:
 
 def note_folder(folder: object) -> None:
     """Call it after the save. Adapters, pipelines and pooling layers go into sub-folders."""
-    if isinstance(folder, (str, os.PathLike)) and (run := _run_folder()):
+    if not isinstance(folder, (str, os.PathLike)):
+        return
+    if run := _run_folder():
         _note_result(os.path.realpath(folder))
         for place in [Path(folder), *Path(folder).glob("[!.]*/")]:
             with contextlib.suppress(OSError):

@@ -32,9 +32,9 @@ AFTER_LOOP = 2**62  # Step of a script that has ended an epoch's loop.
 
 _DEADLINE = 600.0  # in seconds
 _POLL = 0.005  # in seconds
-# Seconds after which a waiting main worker must be waiting for this worker, or sitting out. After a loop it may be
+# Seconds after which a waiting main worker must be waiting for this worker, or be idle. After a loop it may be
 # getting the model.
-_PATIENCE_IN_LOOP, _PATIENCE_AFTER_LOOP = 1.0, 10.0
+_TIMEOUT_IN_LOOP, _TIMEOUT_AFTER_LOOP = 1.0, 10.0
 _ELSEWHERE = -1
 _SLOTS = 509  # Paths that share a slot cost only a longer wait.
 
@@ -146,9 +146,8 @@ class Board:
 
     def __post_init__(self) -> None:
         if self.is_main:
-            self.predecessor = (
-                Moment(self.words[1], self.words[2]) if self.words[0] > 0 and self.words[1] >= 0 else None
-            )
+            has_trained = self.words[0] > 0 and self.words[1] >= 0
+            self.predecessor = Moment(self.words[1], self.words[2]) if has_trained else None
             self.words.cast("B")[:] = bytes(self.BYTES)
             self.show(Moment(-1, AFTER_LOOP))
             self.words[0] = os.getpid()
@@ -204,7 +203,7 @@ class Board:
             write(obj, path, replaces=False)
 
     def meet(self, purpose: str, moment: Moment) -> None:
-        """The other workers of the main worker's machine wait until it has come here too, or has gone past this point."""
+        """The other workers of the main worker's machine wait until it has reached or passed this point."""
         stamp = self.stamp(purpose, moment)
         if self.is_main:
             self.show_save(stamp)
@@ -216,9 +215,9 @@ class Board:
         counts = self._saves[1] if self._saves[0] == moment else {}
         counts[name] = counts.get(name, 0) + 1
         self._saves = moment, counts
-        return 4 + zlib.crc32(os.fsencode(name)) % _SLOTS, (zlib.crc32(repr((name, *moment)).encode()) << 24) + counts[
-            name
-        ]
+        slot = 4 + zlib.crc32(os.fsencode(name)) % _SLOTS
+        word = (zlib.crc32(repr((name, *moment)).encode()) << 24) + counts[name]
+        return slot, word
 
     def show_save(self, stamp: tuple[int, int]) -> None:
         self.words[stamp[0]] = stamp[1]
@@ -236,7 +235,7 @@ class Board:
     def _await_main(self, moment: Moment, is_saved: Callable[[], bool]) -> bool:
         """Returns False at the deadline."""
         words, deadline = self.words, self.clock() + _DEADLINE
-        patience = _PATIENCE_AFTER_LOOP if moment.step == AFTER_LOOP else _PATIENCE_IN_LOOP
+        timeout = _TIMEOUT_AFTER_LOOP if moment.step == AFTER_LOOP else _TIMEOUT_IN_LOOP
         seen, waits, since = None, words[3], None
         while not is_saved():
             main, lives = Moment(words[1], words[2]), is_alive(words[0])
@@ -248,7 +247,7 @@ class Board:
             if words[3] != waits:
                 waits = words[3]
                 since = self.clock() if since is None else since
-                if self.clock() - since >= patience:
+                if self.clock() - since >= timeout:
                     return True
             if self.clock() > deadline:
                 return False

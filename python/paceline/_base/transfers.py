@@ -31,8 +31,9 @@ def _streams(device: torch.device) -> Any:
 
 
 @functools.cache
-def _side_stream(device: torch.device) -> Any:
-    return _streams(device).Stream(device)
+def _side_stream(device: torch.device) -> torch.Stream:
+    stream: torch.Stream = _streams(device).Stream(device)
+    return stream
 
 
 def is_plain(tensor: torch.Tensor) -> bool:
@@ -67,7 +68,8 @@ class Mark:
 
     def __init__(self, device: torch.device) -> None:
         self._device = device
-        self._event = module.current_stream(device).record_event() if (module := _streams(device)) else None
+        module = _streams(device)
+        self._event = module.current_stream(device).record_event() if module else None
 
     def wait(self) -> None:
         if self._event is None and self._device.type != "cpu":

@@ -24,7 +24,7 @@ def limit_gpu_memory() -> None:
 
 
 def _limit_allocator() -> None:
-    """Windows' desktop holds a part of the card, so the limit follows the free memory."""
+    """Windows' desktop holds a part of the GPU, so the limit follows the free memory."""
     present_limit = getattr(torch.cuda, "get_per_process_memory_fraction", lambda _: 1.0)  # PyTorch 2.4 lacks it.
     for gpu in range(torch.cuda.device_count()):
         with contextlib.suppress(RuntimeError):  # The script gets a broken GPU's error when it uses that GPU.

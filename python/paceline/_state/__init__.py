@@ -1,1 +1,1 @@
-"""The script's models, optimizers and schedulers, as state that can travel."""
+"""The script's models, optimizers and schedulers, as state that can be sent."""

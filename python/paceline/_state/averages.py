@@ -6,7 +6,7 @@ import operator
 import types
 import weakref
 from collections.abc import Sequence
-from typing import Any, TypeGuard
+from typing import Any, TypedDict, TypeGuard
 
 import torch
 from torch.optim.swa_utils import AveragedModel
@@ -34,10 +34,15 @@ _NO_AVERAGES = (
 )
 
 
+class AveragesState(TypedDict):
+    states: list[object]
+    has_moved: bool
+
+
 class Averages:
     """Copies the registered averages, and notices when the script updates them."""
 
-    def __init__(self, registered: Sequence[Any], parameters: Sequence[torch.Tensor]) -> None:
+    def __init__(self, registered: Sequence[object], parameters: Sequence[torch.Tensor]) -> None:
         self.registered = registered
         self.missed_steps = 0  # Steps of other workers since the last reset. Only a run under a policy reads it.
         self._trained_shapes = {parameter.shape for parameter in parameters}
@@ -74,7 +79,8 @@ class Averages:
             watched += tensors[-_WATCHED:]
         before, self._seen = self._seen, [*_samples(watched), state.checksum(_numbers_in(states))]
         has_moved = len(before) == len(self._seen) and before != self._seen
-        self._has_moved |= has_moved
+        if has_moved:
+            self._has_moved = True
         return has_moved
 
     def private_matrices(self, owners: Sequence[object], models: Sequence[torch.nn.Module]) -> list[torch.Tensor]:
@@ -113,14 +119,14 @@ class Averages:
             map(self._is_matrix, tensors_in(attributes))
         )
 
-    def states(self) -> list[Any]:
+    def states(self) -> list[object]:
         return list(map(_state_of, self.registered))
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> AveragesState:
         self.have_moved()
         return {"states": self.states(), "has_moved": self._has_moved}
 
-    def load_state_dict(self, received: dict[str, Any]) -> None:
+    def load_state_dict(self, received: AveragesState) -> None:
         fits = len(received["states"]) == len(self.registered)
         self._came_unmoved = not (fits and received["has_moved"])
         if not fits or self.is_stale:
@@ -134,7 +140,7 @@ class Averages:
         return tensor.dim() > 1 or (tensor.dim() == 1 and len(tensor) >= self._largest)
 
 
-def _children(value: Any) -> list[Any]:
+def _children(value: object) -> list[object]:
     if isinstance(value, (dict, list, tuple)):
         items = value.values() if isinstance(value, dict) else value
         # A Trainer's data may be lists of tokens.
@@ -147,15 +153,13 @@ def _children(value: Any) -> list[Any]:
     ]
 
 
-def _is_plain(value: Any) -> TypeGuard[torch.Tensor]:
-    return (
-        type(value) in (torch.Tensor, torch.nn.Parameter)
-        and value.layout is torch.strided
-        and not (value.is_meta or value.is_nested)
-    )
+def _is_plain(value: object) -> TypeGuard[torch.Tensor]:
+    if type(value) is not torch.Tensor and type(value) is not torch.nn.Parameter:
+        return False
+    return value.layout is torch.strided and not (value.is_meta or value.is_nested)
 
 
-def _addresses(holders: Sequence[Any]) -> set[int]:
+def _addresses(holders: Sequence[object]) -> set[int]:
     return {tensor.data_ptr() for tensor in tensors_in(list(map(_state_of, holders))) if _is_plain(tensor)}
 
 
@@ -165,7 +169,7 @@ def _samples(tensors: Sequence[torch.Tensor]) -> list[object]:
     return [sample.nan_to_num().tolist() for sample in transfers.gather(samples)]
 
 
-def _state_of(average: Any) -> Any:
+def _state_of(average: object) -> object:
     if hasattr(average, "state_dict"):
         return {"state_dict": average.state_dict(), "attributes": state.own_attributes(average)}
     if isinstance(average, dict):
@@ -173,7 +177,7 @@ def _state_of(average: Any) -> Any:
     return list(map(_state_of, average)) if isinstance(average, (list, tuple)) else average
 
 
-def _loaded(average: Any, values: Any) -> Any:
+def _loaded(average: Any, values: Any) -> object:
     """Loads another worker's `_state_of`.
 
     Returns `average` itself if it can change in place, because the script refers to it.
@@ -197,7 +201,7 @@ def _loaded(average: Any, values: Any) -> Any:
     return average
 
 
-def _numbers_in(tree: Any) -> list[Any]:
+def _numbers_in(tree: object) -> list[object]:
     """Returns the plain numbers of a state, such as the counter of a warm-up."""
     if isinstance(tree, (dict, list)):
         return [

@@ -112,7 +112,8 @@ class Base:
             for begin, base, chunks in zip(self._cuts, self._segments, self._chunks()):
                 is_trained, terms = begin >= self._trained, []
                 for index, (groups, *factors) in enumerate(task.terms):
-                    task.read(index, message := sparse.empty(len(base), task.depth, groups if is_trained else 0))
+                    message = sparse.empty(len(base), task.depth, groups if is_trained else 0)
+                    task.read(index, message)
                     terms.append(sparse.Term(_moved(message, base.device), *factors))
                 wanted = task.groups if is_trained or task.groups is None else 0
                 is_sparse = wanted != 0 and not any(term.message.is_floating_point() for term in terms)
@@ -162,10 +163,8 @@ class Base:
         owners: dict[object, int] = {}
         # Of two parameters on the same memory, only the first may write to it.
         for index, tensor in enumerate(tensors):
-            if (
-                tensor.data_ptr()
-                and owners.setdefault((tensor.device, tensor.data_ptr(), tensor.numel()), index) != index
-            ):
+            memory = tensor.device, tensor.data_ptr(), tensor.numel()
+            if tensor.data_ptr() and owners.setdefault(memory, index) != index:
                 tensors[index] = tensor.detach().clone()
         for begin, end in itertools.pairwise(self._cuts):
             views: list[Tensor] = []

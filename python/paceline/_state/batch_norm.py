@@ -31,7 +31,7 @@ def first_min_samples(model: FlatModel, is_audited: bool) -> int:
     An audit sees the real sizes before the run divides a batch, and raises the minimum.
     Without audits, this assumes that a deep network has only one pixel left in its last layer.
     """
-    norms = model.layers(_compat.BatchNorm)
+    norms = model.layers_of(_compat.BatchNorm)
     if not norms:
         return 1
     has_flat_features = any(isinstance(norm, torch.nn.BatchNorm1d) for norm in norms)

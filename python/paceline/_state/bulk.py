@@ -32,12 +32,10 @@ def stackable(tensors: Iterable[torch.Tensor]) -> list[list[int]]:
 
 def try_stack(tensors: list[torch.Tensor]) -> torch.Tensor | None:
     """Stacks two or more ordinary dense tensors. Returns None for all others."""
-    if (
-        len(tensors) > 1
-        and type(first := tensors[0]) is torch.Tensor
-        and first.layout is torch.strided
-        and not first.is_quantized
-    ):
+    if len(tensors) <= 1:
+        return None
+    first = tensors[0]
+    if type(first) is torch.Tensor and first.layout is torch.strided and not first.is_quantized:
         with contextlib.suppress(RuntimeError):  # PyTorch checks the other tensors much faster than Python could.
             return torch.stack(tensors)
     return None
@@ -66,20 +64,21 @@ class ViewCopier:
     Each list must have the devices of `like`. On an accelerator, it must also have the same dtypes.
     """
 
-    def __init__(self, views: Mapping[int, torch.Tensor], like: Sequence[Any]) -> None:
+    def __init__(self, views: Mapping[int, torch.Tensor], like: Sequence[torch.Tensor | None]) -> None:
         # One tensor in channels_last would make CUDA launch a kernel for each tensor of its list.
         self._groups: dict[Hashable, tuple[list[int], list[torch.Tensor]]] = {}
         for position, view in views.items():
             tensor = like[position]
+            assert tensor is not None
             positions, own = self._groups.setdefault((tensor.dtype, tensor.device, tensor.is_contiguous()), ([], []))
             positions.append(position)
             own.append(view)
 
-    def load(self, tensors: Sequence[Any]) -> None:
+    def load(self, tensors: Sequence[torch.Tensor | None]) -> None:
         for positions, views in self._groups.values():
             _compat.copy_alike(views, self._select(tensors, positions))
 
-    def store(self, tensors: Sequence[Any]) -> None:
+    def store(self, tensors: Sequence[torch.Tensor | None]) -> None:
         for positions, views in self._groups.values():
             _compat.copy_alike(self._select(tensors, positions), views)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import gc
-from typing import Any
+from typing import TypeGuard, TypeVar, cast
 
 import torch
 from torch.optim import Optimizer
@@ -17,7 +17,22 @@ from paceline._state import instances
 from paceline._state.schedules import Scheduler
 from paceline.errors import InvalidArgument
 
+T = TypeVar("T")
+
 _SHARDED = ("torch.distributed.fsdp", "torch.distributed._composable.fsdp", "deepspeed.runtime")
+
+
+def _add_once(group: list[T], component: T) -> None:
+    if all(component is not known for known in group):
+        group.append(component)
+
+
+def _is_scheduler(obj: object) -> TypeGuard[Scheduler]:
+    return hasattr(obj, "step") and hasattr(obj, "optimizer")
+
+
+def _wraps_optimizer(obj: object) -> bool:
+    return hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)
 
 
 @dataclasses.dataclass
@@ -28,35 +43,32 @@ class Components:
     optimizers: list[Optimizer] = dataclasses.field(default_factory=list)
     schedulers: list[Scheduler] = dataclasses.field(default_factory=list)
     scalers: list[torch.amp.GradScaler] = dataclasses.field(default_factory=list)
-    averages: list[Any] = dataclasses.field(default_factory=list)
+    averages: list[object] = dataclasses.field(default_factory=list)
     wrappers: dict[Optimizer, object] = dataclasses.field(default_factory=dict)
     prepared: list[torch.nn.Module] = dataclasses.field(default_factory=list)  # A framework's models, trained or not.
 
-    def add(self, obj: Any) -> None:
+    def add(self, obj: object) -> None:
         """Adds one object, without the wrappers of other packages.
 
         Raises InvalidArgument if it is of no known kind.
         """
-        group: list[Any]
         if isinstance(obj, torch.nn.Module):
             if any(type(layer).__module__.startswith(_SHARDED) for layer in obj.modules()):
                 refuse_sharding("FSDP or DeepSpeed")
-            group = self.models
-        elif isinstance(obj, Optimizer) or (
-            hasattr(obj, "zero_grad") and isinstance(getattr(obj, "optimizer", None), Optimizer)
-        ):
+            _add_once(self.models, obj)
+        elif isinstance(obj, Optimizer) or _wraps_optimizer(obj):
             if hasattr(obj, "optimizer"):
                 self.wrappers[obj.optimizer] = obj
-            group, obj = self.optimizers, getattr(obj, "optimizer", obj)
+            _add_once(self.optimizers, cast(Optimizer, getattr(obj, "optimizer", obj)))
         elif isinstance(obj, torch.amp.GradScaler):
-            group = self.scalers if obj.is_enabled() else []
-        elif hasattr(obj := getattr(obj, "scheduler", obj), "step") and hasattr(obj, "optimizer"):
-            group = self.schedulers
+            if obj.is_enabled():
+                _add_once(self.scalers, obj)
         else:
-            fix = "leave it out; of a loader, give the DataLoader inside"
-            raise InvalidArgument(f"Paceline cannot use a {type(obj).__name__}", fix)
-        if all(obj is not known for known in group):
-            group.append(obj)
+            scheduler = getattr(obj, "scheduler", obj)
+            if not _is_scheduler(scheduler):
+                fix = "leave it out; of a loader, give the DataLoader inside"
+                raise InvalidArgument(f"Paceline cannot use a {type(scheduler).__name__}", fix)
+            _add_once(self.schedulers, scheduler)
 
     def frozen_models(self) -> list[torch.nn.Module]:
         """Returns the prepared models that are neither trained nor an average of the weights, such as a base model or
@@ -96,7 +108,7 @@ class Components:
             scheduler for scheduler in found.schedulers if getattr(scheduler, "optimizer", None) in newer
         ]
 
-    def _find(self) -> list[Any]:
+    def _find(self) -> list[object]:
         parameters = (parameter for model in self.models for parameter in model.parameters())
         numbers = {parameter: number for number, parameter in enumerate(parameters)}
 
@@ -104,11 +116,8 @@ class Components:
             own = (parameter for group in optimizer.param_groups for parameter in group["params"])
             return min((numbers[parameter] for parameter in own if parameter in numbers), default=-1)
 
-        optimizers = (
-            []
-            if self.optimizers
-            else [optimizer for optimizer in instances.of(Optimizer) if first_parameter(optimizer) >= 0]
-        )
+        optimizers = [] if self.optimizers else instances.of(Optimizer)
+        optimizers = [optimizer for optimizer in optimizers if first_parameter(optimizer) >= 0]
         schedulers = [] if self.schedulers else instances.of(LRScheduler)
         schedulers = [
             scheduler for scheduler in schedulers if hasattr(getattr(scheduler, "optimizer", None), "param_groups")

@@ -11,7 +11,7 @@ import collections
 import copy
 import inspect
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, TypedDict
 
 import numpy
 import torch
@@ -20,11 +20,23 @@ from torch.optim.lr_scheduler import LRScheduler
 
 from paceline import _compat
 from paceline._state import state
-from paceline._state.schedules import Schedule
+from paceline._state.schedules import Schedule, Scheduler
 
-Values = dict[str, Any]
 # The values of the facts by their names, for the topics `optimizer` and `schedule`.
 SettingFacts = Mapping[str, Mapping[str, str]]
+
+
+class _OptimizerRecord(TypedDict):
+    """The first learning rate of each group, and checksums of the groups' settings and the schedulers' attributes."""
+
+    rates: list[float]
+    groups: list[dict[str, int]]
+    attributes: list[dict[str, int]]
+
+
+class EditRecord(TypedDict):
+    facts: SettingFacts
+    optimizers: list[_OptimizerRecord]
 
 
 class Edits:
@@ -41,14 +53,14 @@ class Edits:
     ) -> None:
         self._facts = facts
         self._optimizers = [_FirstSettings(optimizer, schedules) for optimizer in optimizers] if facts else []
-        self._record: Values | None = (
+        self._record: EditRecord | None = (
             {"facts": facts, "optimizers": [one.record for one in self._optimizers]} if facts else None
         )
 
-    def state_dict(self) -> Values | None:
+    def state_dict(self) -> EditRecord | None:
         return self._record
 
-    def apply(self, received: Values | None) -> bool:
+    def apply(self, received: EditRecord | None) -> bool:
         """Call it after loading a replica, with the `state_dict()` of its script.
 
         Returns True if it has changed a schedule.
@@ -80,25 +92,27 @@ class _FirstSettings:
         self._attributes = [
             self._copy(vars(scheduler), without=("optimizer", "step")) for scheduler in self._schedulers
         ]
-        self.record: Values = {
+        self.record: _OptimizerRecord = {
             "rates": [_number(group.get("initial_lr", group.get("lr"))) for group in self._groups],
             "groups": list(map(_checksums, self._groups)),
             "attributes": list(map(_checksums, self._attributes)),
         }
 
-    def put_back(self, other: Values, has_other_schedule: bool) -> bool:
+    def put_back(self, other: _OptimizerRecord, has_other_schedule: bool) -> bool:
         """Sets each value that the script of the record `other` has made otherwise.
 
         Returns True if the schedule has changed.
 
-        A rate keeps the factor by which it has decayed.
+        A learning rate keeps the factor by which it has decayed.
         """
         for number, group in enumerate(self._optimizer.param_groups[: len(self._groups)]):
             first, keys = self._groups[number], _other_keys(self.record["groups"][number], other["groups"][number])
             group.update(self._copy({key: first[key] for key in keys - {"lr"}}))
             # A scheduler has added such keys, as `initial_lr`.
-            has_other_schedule |= bool(keys - self._optimizer.defaults.keys())
-            if (rate := self.record["rates"][number]) != (old := other["rates"][number]):
+            if keys - self._optimizer.defaults.keys():
+                has_other_schedule = True
+            rate, old = self.record["rates"][number], other["rates"][number]
+            if rate != old:
                 _set_rate(group, rate * _number(group["lr"]) / old if old else rate)
         present = [one for one in self._present if _belongs_to(one.scheduler, self._optimizer)]
         if has_other_schedule and present == self._schedules and len(present) == 1 and present[0].is_repeatable:
@@ -107,7 +121,7 @@ class _FirstSettings:
             self._put_back_attributes(other)
         return has_other_schedule
 
-    def _put_back_attributes(self, other: Values) -> None:
+    def _put_back_attributes(self, other: _OptimizerRecord) -> None:
         """The script gives its scheduler a metric or a position, or chooses among several schedulers.
 
         So their state stays.
@@ -121,7 +135,7 @@ class _FirstSettings:
     def _replay(self, schedule: Schedule) -> None:
         """Makes all the scheduler's steps again.
 
-        Most schedulers compute a rate from the one before, so new attributes are not enough.
+        Most schedulers compute a learning rate from the one before, so new attributes are not enough.
         """
         steps = schedule.steps
         for group, first in zip(self._optimizer.param_groups, self._groups):
@@ -130,38 +144,34 @@ class _FirstSettings:
             vars(scheduler).update(self._copy(first))
         schedule.replay(steps)
 
-    def _copy(self, values: Mapping[str, Any], without: Collection[str] = ()) -> Values:
+    def _copy(self, values: Mapping[str, object], without: Collection[str] = ()) -> dict[str, Any]:
         """Copies what a step or `load_state_dict` may change in place.
 
         `deepcopy` would follow a function to the whole model.
         """
 
-        def copied(value: Any) -> Any:
-            if (
-                id(value) in self._shared
-                or inspect.isroutine(value)
-                or isinstance(value, (torch.nn.Module, torch.nn.Parameter))
-            ):
+        def copied(value: object) -> object:
+            if id(value) in self._shared or inspect.isroutine(value):
                 return value
-            if type(value) in (list, tuple):
+            if isinstance(value, (torch.nn.Module, torch.nn.Parameter)):
+                return value
+            if type(value) is list or type(value) is tuple:
                 return type(value)(map(copied, value))
             if isinstance(value, torch.Tensor):
                 return value.clone()
-            return (
-                copy.copy(value)
-                if callable(value) or isinstance(value, (dict, set, collections.deque, numpy.ndarray))
-                else value
-            )
+            if callable(value) or isinstance(value, (dict, set, collections.deque, numpy.ndarray)):
+                return copy.copy(value)
+            return value
 
         return {key: copied(value) for key, value in values.items() if key not in without}
 
 
-def _belongs_to(scheduler: Any, optimizer: Optimizer) -> bool:
+def _belongs_to(scheduler: Scheduler, optimizer: Optimizer) -> bool:
     """A scheduler may have a wrapper of the optimizer, which shares its groups."""
     return any(group is optimizer.param_groups[0] for group in getattr(scheduler.optimizer, "param_groups", ()))
 
 
-def _with_parts(scheduler: Any) -> list[Any]:
+def _with_parts(scheduler: object) -> list[object]:
     """Returns the scheduler and those inside it, such as the one that follows a warm-up."""
     found = [scheduler]
     for outer in found:
@@ -173,11 +183,11 @@ def _with_parts(scheduler: Any) -> list[Any]:
 
 
 def _number(rate: object) -> float:
-    """An optimizer that finds its own rate may have None."""
+    """An optimizer that finds its own learning rate may have None."""
     return float(rate) if isinstance(rate, (int, float, torch.Tensor)) else 0.0
 
 
-def _checksums(values: Values) -> dict[str, int]:
+def _checksums(values: Mapping[str, object]) -> dict[str, int]:
     return {key: state.checksum(value) for key, value in values.items()}
 
 
@@ -185,5 +195,5 @@ def _other_keys(own: dict[str, int], other: dict[str, int]) -> set[str]:
     return {key for key, checksum in own.items() if other.get(key, checksum) != checksum}
 
 
-def _set_rate(group: Values, rate: Any) -> None:
+def _set_rate(group: dict[str, Any], rate: float | torch.Tensor) -> None:
     group["lr"] = group["lr"].fill_(rate) if isinstance(group["lr"], torch.Tensor) else rate

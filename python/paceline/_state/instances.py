@@ -13,24 +13,27 @@ import functools
 import inspect
 import weakref
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 from torch.optim import Optimizer, lr_scheduler, swa_utils
 
 from paceline import _patches
 
-_alive: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
-_optimizers: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()  # It also has the wrappers.
+T = TypeVar("T")
+
+_alive: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
+_optimizers: weakref.WeakValueDictionary[int, Optimizer] = weakref.WeakValueDictionary()  # It also has the wrappers.
 
 
 @dataclasses.dataclass
 class Making:
     """Says how the script has made an optimizer or a scheduler."""
 
-    groups: list[dict[str, Any]] = dataclasses.field(default_factory=list)  # The settings of an optimizer's groups.
+    # The settings of an optimizer's groups.
+    groups: list[dict[str, list[float]]] = dataclasses.field(default_factory=list)
     # The numbers that a scheduler's constructor has got.
-    arguments: dict[str, Any] = dataclasses.field(default_factory=dict)
+    arguments: dict[str, list[float]] = dataclasses.field(default_factory=dict)
     is_overwritten: bool = False  # Whether `load_state_dict` has changed the settings of the groups.
 
 
@@ -41,22 +44,26 @@ _makings: dict[int, Making] = {}
 def install() -> None:
     """Records each such object from now on."""
 
-    def record(usual: Callable[..., None], instance: object, /, *args: Any, **kwargs: Any) -> None:
+    def record(original: Callable[..., None], instance: object, /, *args: object, **kwargs: object) -> None:
         before = _settings_of(instance)
-        usual(instance, *args, **kwargs)
+        original(instance, *args, **kwargs)
         _alive[id(instance)] = instance
         making = making_of(instance)
         making.groups = making.groups or _settings_of(instance)
         # `load_state_dict` calls `__setstate__`.
-        making.is_overwritten |= bool(before) and before != _settings_of(instance)
+        if before and before != _settings_of(instance):
+            making.is_overwritten = True
         # The write that has made a copy must not count as an update.
         if isinstance(instance, swa_utils.AveragedModel):
             instance.n_averaged = instance.n_averaged.clone()
 
-    def allocate(kind: type, /, *args: Any, **kwargs: Any) -> object:
-        instance: object = object.__new__(kind)
-        (_optimizers if issubclass(kind, Optimizer) else _alive)[id(instance)] = instance
-        if not issubclass(kind, Optimizer):
+    def allocate(kind: type[Any], /, *args: object, **kwargs: object) -> object:
+        instance = object.__new__(kind)
+        # `isinstance` could ask the object for its `__class__`, which a wrapper may not know before its constructor.
+        if issubclass(kind, Optimizer):
+            _optimizers[id(instance)] = instance
+        else:
+            _alive[id(instance)] = instance
             with contextlib.suppress(TypeError, ValueError):  # The constructor names wrong arguments itself.
                 given = inspect.signature(kind.__init__).bind(None, *args, **kwargs)
                 given.apply_defaults()
@@ -78,16 +85,19 @@ def making_of(instance: object) -> Making:
     return _makings[id(instance)]
 
 
-def _settings_of(instance: object) -> list[dict[str, Any]]:
+def _settings_of(instance: object) -> list[dict[str, list[float]]]:
     return [_numbers_in(group) for group in vars(instance).get("param_groups", ())]
 
 
-def _numbers_in(values: Mapping[str, Any]) -> dict[str, Any]:
+def _numbers_in(values: Mapping[str, object]) -> dict[str, list[float]]:
     """Returns the entries that are numbers or lists of numbers, each as a list."""
-    lists = {key: list(value) if isinstance(value, (list, tuple)) else [value] for key, value in values.items()}
-    return {
-        key: items for key, items in lists.items() if items and all(isinstance(item, (int, float)) for item in items)
-    }
+    found = {}
+    for key, value in values.items():
+        items = value if isinstance(value, (list, tuple)) else [value]
+        numbers: list[float] = [item for item in items if isinstance(item, (int, float))]
+        if numbers and len(numbers) == len(items):
+            found[key] = numbers
+    return found
 
 
 def has_missed(optimizer: Optimizer) -> bool:
@@ -103,6 +113,6 @@ def wrappers_of(optimizer: Optimizer) -> list[Optimizer]:
     ]
 
 
-def of(*kinds: type) -> list[Any]:
-    """Returns the live objects of these classes."""
-    return [instance for instance in list(_alive.values()) if isinstance(instance, kinds)]
+def of(kind: type[T]) -> list[T]:
+    """Returns the live objects of this class."""
+    return [instance for instance in list(_alive.values()) if isinstance(instance, kind)]

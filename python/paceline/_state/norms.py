@@ -18,7 +18,7 @@ _STACK = 1 << 20  # Maximum number of values in one stack.
 
 
 class Norm:
-    """The Euclidean norm of all numbers. Only `float()` waits for their devices."""
+    """The Euclidean norm of all values. Only `float()` waits for their devices."""
 
     def __init__(self, tensors: Sequence[torch.Tensor]) -> None:
         large, small, elsewhere = [], [], collections.defaultdict(list)
@@ -60,7 +60,8 @@ class GradientSampler:
         """
         sample = []
         for positions in self._groups:
-            members = [gradient for position in positions if (gradient := gradients[position]) is not None]
+            group = [gradients[position] for position in positions]
+            members = [gradient for gradient in group if gradient is not None]
             if (stack := try_stack(members)) is None:
                 sample += [sample_rows(member, step) for member in members]
             else:  # Only the norm stays, so the stacks do not add up to a copy of the gradients.
@@ -72,13 +73,17 @@ def _norm_of(tensor: torch.Tensor) -> torch.Tensor:
     if transfers.is_plain(tensor):
         values = tensor.view(-1)
         return values.dot(values).sqrt()
-    return torch.linalg.vector_norm(tensor, dtype=torch.promote_types(tensor.dtype, torch.float32))  # type: ignore[no-any-return]
+    norm: torch.Tensor = torch.linalg.vector_norm(tensor, dtype=torch.promote_types(tensor.dtype, torch.float32))
+    return norm
 
 
 def sample_rows(tensor: torch.Tensor, step: int | None, row_dim: int = 0) -> torch.Tensor:
     """Returns a block of rows. The blocks take turns, and all workers choose the same."""
+    if step is None:
+        return tensor
     shape = tensor.shape[row_dim:]
-    if step is None or (blocks := min(_BLOCKS, shape.numel() // SMALL, *shape[:1])) <= 1:
+    blocks = min(_BLOCKS, shape.numel() // SMALL, *shape[:1])
+    if blocks <= 1:
         return tensor
     begin, end = (shape[0] * (step % blocks + edge) // blocks for edge in (0, 1))
     return (tensor.narrow_copy if tensor.is_sparse else tensor.narrow)(row_dim, begin, end - begin)

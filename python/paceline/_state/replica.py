@@ -7,7 +7,7 @@ import dataclasses
 import enum
 import io
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Protocol
 
 import torch
@@ -69,7 +69,8 @@ class Progress:
         if has_updated and (step + 1 != self.epoch_start + epoch_steps or epoch_steps == 1):
             self.period = min(self.period or self.open_steps + 1, self.open_steps + 1)
         self.open_steps = self.open_steps + 1 if has_gradients and not has_updated else 0
-        self.is_aligned &= not self.open_steps
+        if self.open_steps:
+            self.is_aligned = False
 
 
 @dataclasses.dataclass
@@ -93,7 +94,7 @@ class Record:
     step: int
     epochs: int
     entries: dict[str, Any]
-    events: list[Any] = dataclasses.field(default_factory=list)  # The newest logs and evaluations.
+    events: list[str] = dataclasses.field(default_factory=list)  # The newest logs and evaluations.
     ending: dict[str, Any] | None = None  # The entries after the training.
 
     @property
@@ -104,7 +105,7 @@ class Record:
 class Framework(Protocol):
     """The counters and events of a framework's loop."""
 
-    def state_dict(self) -> dict[str, Any]: ...
+    def state_dict(self) -> Mapping[str, object]: ...
 
     def load_state_dict(self, values: dict[str, Any], progress: Progress, load_weights: Callable[[], None]) -> None:
         """This comes before the rest of a replica at that position.
@@ -124,7 +125,7 @@ class Replica:
     order: Order | Stream | None
     progress: Progress
     after_refresh: Callable[[], object] | None = None
-    registered_averages: list[Any] = dataclasses.field(default_factory=list)
+    registered_averages: list[object] = dataclasses.field(default_factory=list)
     optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
     edits: Edits = dataclasses.field(default_factory=Edits)
     decisions: Record | None = None
@@ -197,11 +198,10 @@ class Replica:
         if step > progress.step:
             period = max(1, progress.period)
             updates = step // period - progress.step // period
-            progress.calls += (
-                progress.calls * (step - progress.step) // progress.step
-                if progress.step
-                else updates * len(self.optimizers)
-            )
+            if progress.step:
+                progress.calls += progress.calls * (step - progress.step) // progress.step
+            else:
+                progress.calls += updates * len(self.optimizers)
             progress.step = step
             progress.updates += updates
             self.averages.missed_steps += updates
@@ -302,12 +302,13 @@ class Replica:
         return writes == _compat.count_writes(self.model.parameters) and self.model.still_has(values)
 
     def drift_sample(self, with_order: bool) -> list[float]:
-        """Returns numbers that are the same on all workers while their replicas are.
+        """Returns values that are the same on all workers while their replicas are.
 
         The run compares them by their norm.
         """
         sample = [value for row in transfers.gather(self.model.sample()) for value in row.tolist()]
-        if with_order and self.order and (digest := self.order.digest(self.progress.epoch)) is not None:
+        digest = self.order.digest(self.progress.epoch) if with_order and self.order else None
+        if digest is not None:
             sample.append(math.hypot(*sample) * (digest % 64) / 64)
         return sample
 
@@ -323,9 +324,8 @@ class Replica:
         # Under a policy each epoch has its full length. So a script that has left a loop early is in an epoch that
         # begins later.
         is_in_epoch = progress.epoch_start <= progress.step or weights is None
-        if not is_in_epoch or not all(
-            0 <= count < 2**62 for count in (progress.epoch_start, progress.step, progress.epoch)
-        ):
+        counts = progress.epoch_start, progress.step, progress.epoch
+        if not is_in_epoch or not all(0 <= count < 2**62 for count in counts):
             raise ValueError(f"its position is {progress}")
         if received["decisions"]:
             self._keep_newer(received["decisions"])
@@ -359,12 +359,12 @@ class Replica:
             self.kept_state = next(self._kept_values(received), self.kept_state)
         for name, tensor in self.model.inexact_tensors().items():
             tensor.copy_(received["tensors"].get(name, tensor))
-        for parameter, gradient in zip(
-            self.model.parameters, received["gradients"] or [None] * len(self.model.parameters)
-        ):
-            parameter.grad = (
-                None if gradient is None else state.laid_out_as(parameter, state.load(gradient).to(parameter))
-            )
+        gradients = received["gradients"] or [None] * len(self.model.parameters)
+        for parameter, gradient in zip(self.model.parameters, gradients):
+            if gradient is None:
+                parameter.grad = None
+            else:
+                parameter.grad = state.laid_out_as(parameter, state.load(gradient).to(parameter))
 
     def _kept_values(self, received: dict[str, Any]) -> Iterator[str]:
         for optimizer, values, attributes in zip(self.optimizers, received["optimizers"], received["attributes"]):
@@ -391,10 +391,8 @@ class Replica:
             self.base.load()
 
     def _keep_newer(self, values: dict[str, Any]) -> None:
-        events, ending = (
-            list(values.get("events", ())),
-            None if values.get("ending") is None else dict(values["ending"]),
-        )
+        events = list(values.get("events", ()))
+        ending = None if values.get("ending") is None else dict(values["ending"])
         record = Record(
             int(values["training"]),
             int(values["step"]),

@@ -26,7 +26,7 @@ def stated_end(scheduler: object) -> int | None:
 
 
 def known_end(scheduler: object) -> int | None:
-    """Returns the stated end, or else the first step at which a `LambdaLR` has lowered all rates to 0.
+    """Returns the stated end, or else the first step at which a `LambdaLR` has lowered all learning rates to 0.
 
     It calls only plain functions. PyTorch saves the attributes of a callable object, so such an object may count its
     calls.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import warnings
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
@@ -16,7 +16,19 @@ from paceline._state.state import fill_in
 class Scheduler(Protocol):
     """A scheduler of PyTorch or of another package."""
 
-    step: Callable[..., Any]
+    step: Callable[..., object]
+
+    @property
+    def optimizer(self) -> object:
+        """An optimizer, or a wrapper of one."""
+
+
+class _Stateful(Protocol):
+    """The methods that most schedulers have, but not all."""
+
+    def state_dict(self) -> dict[str, object]: ...
+
+    def load_state_dict(self, values: dict[str, object], /) -> object: ...
 
 
 class Schedule:
@@ -31,9 +43,9 @@ class Schedule:
         scheduler: Scheduler,
         is_held: Callable[[], bool],
         is_in_step: Callable[[], bool],
-        around: Callable[[list[Any]], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+        around: Callable[[list[object]], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
     ) -> None:
-        self.scheduler: Any = scheduler
+        self.scheduler = scheduler
         self._step = type(scheduler).step
         self._is_held, self._is_in_step, self._around = is_held, is_in_step, around
         self._calls = 0
@@ -82,8 +94,9 @@ class Schedule:
 
         If that step does not count, neither does the scheduler's step that belongs to it.
         """
-        self._updates += counts
-        self._has_metric &= not counts
+        if counts:
+            self._updates += 1
+            self._has_metric = False
         self._follows_dummy = not counts and not self._updates
 
     def begin_iteration(self) -> None:
@@ -91,7 +104,8 @@ class Schedule:
         self._follows_dummy = False
 
     def end_step(self, is_aborted: bool) -> None:
-        self._ahead, self._in_step = self._ahead + self._in_step if is_aborted else 0, 0
+        self._ahead = self._ahead + self._in_step if is_aborted else 0
+        self._in_step = 0
 
     def skip_steps(self, count: int) -> None:
         """Other workers have made these steps.
@@ -99,7 +113,8 @@ class Schedule:
         If it is not clear yet that the scheduler follows steps, its next call catches up.
         """
         self._missed += count
-        self._has_metric &= not count
+        if count:
+            self._has_metric = False
         if self._interval == "step" and not self._updates:
             self._repeat(self._missed)
             self._missed = 0
@@ -130,9 +145,9 @@ class Schedule:
         self._repeat(steps - self.steps)
         self._calls = calls
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         counts = [self._calls, self._updates, self._missed, self._ahead]
-        own = self._own_state()  # Without one, only the scheduler's fingerprint travels.
+        own = self._own_state()  # Without one, only the scheduler's fingerprint is sent.
         return {
             "counts": counts,
             "interval": self._interval,
@@ -146,7 +161,8 @@ class Schedule:
         Load the optimizer afterwards, because this may change its learning rate.
         """
         calls, self._updates, self._missed, self._ahead = map(int, received["counts"])
-        self.is_repeatable &= bool(received["is_repeatable"])
+        if not received["is_repeatable"]:
+            self.is_repeatable = False
         own, name = self._own_state(), type(self.scheduler).__name__
         # Other packages' schedulers may keep state outside `state_dict()`.
         schedulers = (self.scheduler, *_compat.inner_schedulers(self.scheduler))
@@ -156,18 +172,19 @@ class Schedule:
             if received["state"].keys() - own.keys() - {key for key in received["state"] if key.startswith("_")}:
                 raise ValueError(f"the run has another scheduler than {name}")
             # The calls may have changed a text.
-            self.scheduler.load_state_dict(fill_in(received["state"], self._own_state(), name))
+            cast(_Stateful, self.scheduler).load_state_dict(fill_in(received["state"], self._own_state(), name))
         self._calls, self._interval = calls, str(received["interval"])
         self._has_metric = calls > 0 and not self._updates and self._interval == "epoch"
 
-    def _own_state(self) -> dict[str, Any] | None:
+    def _own_state(self) -> dict[str, object] | None:
         try:
-            return dict(self.scheduler.state_dict())
+            return dict(cast(_Stateful, self.scheduler).state_dict())
         except AttributeError:  # It has no such method, or it is a LambdaLR with a built-in function.
             return None
 
-    def _on_step(self, *args: Any, **kwargs: Any) -> Any:
-        self.is_repeatable &= not args and not kwargs
+    def _on_step(self, *args: object, **kwargs: object) -> object:
+        if args or kwargs:
+            self.is_repeatable = False
         follows_dummy, self._follows_dummy = self._follows_dummy, False
         if self._is_held() or (follows_dummy and (self._is_in_step() or self._interval == "step")):
             if self._is_checked and not (self._interval or self._updates) and self._is_in_step():
@@ -176,10 +193,11 @@ class Schedule:
             return None
         if self._has_metric and (args or kwargs) and not self._is_in_step():
             return None
-        self._in_step += self._is_in_step()
-        if self._ahead and self._is_in_step():
-            self._ahead -= 1
-            return None
+        if self._is_in_step():
+            self._in_step += 1
+            if self._ahead:
+                self._ahead -= 1
+                return None
         if not self._is_in_step():
             self._interval = "epoch"
         elif self._updates:

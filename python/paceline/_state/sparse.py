@@ -19,7 +19,7 @@ from paceline._base.environment import library
 LANES = 64
 MAX_DEPTH = 120
 _BLOCK_BYTES = LANES + 2
-_LEAST_SCALE = 1e-30
+_MIN_SCALE = 1e-30
 _WEIGHTS_PER_THREAD = 1 << 17
 _DROPPED_BITS = {torch.bfloat16: 16, torch.float16: 13}
 
@@ -45,7 +45,7 @@ def encode(values: Tensor, depth: int, groups: int) -> Tensor:
     levels = 127 // rows
     matrix = pad(values, (0, rows * groups * tiles * LANES - len(values))).view(rows, groups, tiles, LANES)
     largest, row = matrix.abs().max(0)
-    scale = (largest.amax(-1, keepdim=True) * (1 / levels)).clamp_(min=_LEAST_SCALE).bfloat16()
+    scale = (largest.amax(-1, keepdim=True) * (1 / levels)).clamp_(min=_MIN_SCALE).bfloat16()
     level = largest.div_(scale.float()).add_(0.5).floor_().clamp_(max=levels)
     codes = (level + row * levels * (level > 0)).copysign_(matrix.gather(0, row[None])[0])
     return torch.cat([codes.to(torch.int8), scale.view(torch.int8)], -1).transpose(0, 1).contiguous()

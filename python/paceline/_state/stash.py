@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import torch
 from torch.overrides import TorchFunctionMode
@@ -58,7 +57,7 @@ class WeightStash(TorchFunctionMode):
         calls: list[bool] = []  # For each open call of a module, whether the true weights may return after it.
         self.is_updating = False
 
-        def before(module: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
+        def before(module: torch.nn.Module, inputs: tuple[object, ...]) -> None:
             self.is_updating = False  # The optimizer may call its closure.
             calls.append(not (calls or self._true or torch.is_grad_enabled()))
             has_rows = module.training and any(tensor.shape[:1] == (samples,) for tensor in tensors_in(inputs))
@@ -82,29 +81,32 @@ class WeightStash(TorchFunctionMode):
 
     def swap_out(self) -> None:
         if self._true:
-            self.has_caught_write |= self._measure() != self._sums
+            if self._measure() != self._sums:
+                self.has_caught_write = True
             (weights, buffers), self._true = self._true, None
             self._moved_buffers = self._swap(weights, buffers)[1]
 
-    def __torch_function__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
+    def __torch_function__(
+        self,
+        function: Callable[..., object],
+        _: object,
+        args: Sequence[object] = (),
+        kwargs: Mapping[str, object] | None = None,
+    ) -> object:
         """A script may use a parameter before it calls any module."""
         result = function(*args, **kwargs or {})
         if self._is_of_batch(args[:1] if function in _CASTS else (args, kwargs)):
             self.follow(result)
-        is_recorded = (
-            not (self._true or self.is_updating)
-            and torch.is_grad_enabled()
-            and isinstance(result, torch.Tensor)
-            and result.grad_fn
-        )
-        if not is_recorded or any(result is argument for argument in args):
+        if self._true or self.is_updating or not torch.is_grad_enabled():
             return result
-        if not any(
-            isinstance(getattr(node, "variable", None), torch.nn.Parameter)
-            for node, _ in result.grad_fn.next_functions
-        ):
-            if not any(isinstance(argument, torch.nn.Parameter) for argument in args):
-                return result
+        if not isinstance(result, torch.Tensor):
+            return result
+        node = result.grad_fn
+        if not node or any(result is argument for argument in args):  # Autograd has recorded nothing new.
+            return result
+        leaves = (getattr(source, "variable", None) for source, _ in node.next_functions)
+        if not any(isinstance(value, torch.nn.Parameter) for value in (*leaves, *args)):
+            return result
         self._swap_in()
         return function(*args, **kwargs or {})
 

@@ -22,8 +22,8 @@ import json
 import logging
 import math
 import zlib
-from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Any, Protocol
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import numpy
 import torch
@@ -31,6 +31,11 @@ from torch.optim import Optimizer
 from torch.utils.data import DataLoader, Dataset
 
 from paceline.errors import printable
+
+if TYPE_CHECKING:
+    from torch.optim.optimizer import StateDict
+
+T = TypeVar("T")
 
 _PIECE = 1 << 22  # bytes
 _MAX_TEXT = 1 << 28  # bytes
@@ -42,7 +47,7 @@ _DTYPES = {
 _SEQUENCES: dict[str, type] = {"list": list, "tuple": tuple}
 _MAPPINGS: dict[str, type] = {"dict": dict, "Counter": collections.Counter}
 _MAX_PARTS = 10**4  # Parts of an object that its fingerprint covers.
-# An object may refer to these. They travel by themselves, or belong to the machine.
+# An object may refer to these. They are sent separately, or belong to the machine.
 _NOT_STATE = (
     str,
     type,
@@ -61,7 +66,7 @@ _OF_OPTIMIZERS, _OF_MODULES = {"defaults", "state", "grad_scale", "found_inf"}, 
 
 @dataclasses.dataclass(frozen=True)
 class _Opaque:
-    """Stands for a value that cannot travel, such as a function."""
+    """Stands for a value that cannot be sent, such as a function."""
 
     kind: str
     fingerprint: int
@@ -171,11 +176,8 @@ def pack(tree: object, create: Callable[[int], File] = in_memory) -> File:
             tensors.append(value)
             return {"tensor": [str(value.dtype), list(value.shape), value.sparse_dim() if value.is_sparse else None]}
         if isinstance(value, dict):
-            return {
-                "Counter" if isinstance(value, collections.Counter) else "dict": [
-                    [encode(k), encode(v)] for k, v in value.items()
-                ]
-            }
+            kind = "Counter" if isinstance(value, collections.Counter) else "dict"
+            return {kind: [[encode(key), encode(child)] for key, child in value.items()]}
         if isinstance(value, (list, tuple)):
             return {"list" if isinstance(value, list) else "tuple": [encode(child) for child in value]}
         if type(value) is numpy.ndarray and f"torch.{value.dtype}" in _DTYPES:
@@ -205,14 +207,17 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
     """
     size = file.seek(0, io.SEEK_END)
     file.seek(0)
-    file.readinto(head := memoryview(bytearray(8)))
-    if (length := int.from_bytes(head, "little")) > min(size - 8, _MAX_TEXT):
-        raise ValueError("it is no state of a script")
-    file.readinto(text := memoryview(bytearray(length)))
+    head = memoryview(bytearray(8))
+    file.readinto(head)
+    length = int.from_bytes(head, "little")
+    if length > min(size - 8, _MAX_TEXT):
+        raise ValueError("it is not a script's state")
+    text = memoryview(bytearray(length))
+    file.readinto(text)
     offset = 8 + length
 
     # It refers to itself, so a captured file would wait for the garbage collector.
-    def decode(value: Any, source: File) -> Any:
+    def decode(value: object, source: File) -> Any:
         nonlocal offset
         if not isinstance(value, dict):
             return printable(value) if isinstance(value, str) else value
@@ -222,7 +227,8 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
         if kind in _MAPPINGS:
             return _MAPPINGS[kind]({decode(key, source): decode(child, source) for key, child in content})
         if kind in ("deque", "set"):
-            if not _are_numbers(items := [decode(child, source) for child in content[0]]):
+            items = [decode(child, source) for child in content[0]]
+            if not _are_numbers(items):
                 raise ValueError(f"a {kind} must hold only numbers")
             return set(items) if kind == "set" else collections.deque(items, content[1])
         if kind == "opaque":
@@ -242,14 +248,14 @@ def unpack(file: File, optional: Collection[str] = ()) -> Any:
     return tree
 
 
-def stored_bytes(tree: Any) -> int:
+def stored_bytes(tree: object) -> int:
     """Returns the size of the tensors in a part of what `unpack` has returned."""
     if isinstance(tree, (dict, list, tuple, set, collections.deque)):
         return sum(map(stored_bytes, tree.values() if isinstance(tree, dict) else tree))
     return _dense_bytes(tree.like) if isinstance(tree, _Stored) else 0
 
 
-def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> Any:
+def load(tree: object, replaced: object = None, _reused: set[int] | None = None) -> Any:
     """Reads the tensors in a part of what `unpack` has returned.
 
     `replaced` is a tree that the result replaces. Its tensors are overwritten and used again where they fit, which
@@ -265,14 +271,7 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
         return collections.deque(map(load, tree), tree.maxlen)
     if not isinstance(tree, _Stored):
         return tree
-    fits = type(replaced) is torch.Tensor and (replaced.shape, replaced.dtype) == (tree.like.shape, tree.like.dtype)
-    if (
-        fits
-        and replaced.numel() > 1
-        and not replaced.is_sparse
-        and replaced.is_contiguous()
-        and replaced.data_ptr() not in reused
-    ):
+    if type(replaced) is torch.Tensor and _can_hold(replaced, tree.like) and replaced.data_ptr() not in reused:
         reused.add(replaced.data_ptr())
         tensor = replaced
     else:
@@ -284,16 +283,22 @@ def load(tree: Any, replaced: Any = None, _reused: set[int] | None = None) -> An
     return tensor if tree.sparse_dim is None else tensor.to_sparse(tree.sparse_dim)
 
 
-def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> Any:
-    """Replaces what could not travel by this worker's own value, and by default each text too: it may be a formula or
-    a path.
+def _can_hold(tensor: torch.Tensor, like: torch.Tensor) -> bool:
+    if (tensor.shape, tensor.dtype) != (like.shape, like.dtype):
+        return False
+    return tensor.numel() > 1 and not tensor.is_sparse and tensor.is_contiguous()
+
+
+def fill_in(received: object, own: object, path: str, takes_texts: bool = False) -> Any:
+    """Replaces what could not be sent by this worker's own value, and by default each text too: it may be a formula
+    or a path.
 
     `kept_values` says where that matters.
     Raises ValueError if this worker has no such value, or if a number or a tensor has become something else.
     """
     if isinstance(received, _Opaque):
         if own is None:
-            raise ValueError(f"{path} is a {received.kind}, and only tensors, arrays, numbers and text can travel")
+            raise ValueError(f"{path} is a {received.kind}, and only tensors, arrays, numbers and text can be sent")
         return own
     if isinstance(own, (int, float)) and received is not None and not isinstance(received, (int, float, torch.Tensor)):
         raise ValueError(f"{path} is {received!r:.40}, and should be a number")
@@ -311,22 +316,20 @@ def fill_in(received: Any, own: Any, path: str, takes_texts: bool = False) -> An
             raise ValueError(f"{path} is a dict, and should be a {type(own).__name__}")
         known = own if isinstance(own, dict) else {}
         items = {key: fill_in(child, known.get(key), f"{path}/{key}", takes_texts) for key, child in received.items()}
-        return (
-            collections.defaultdict(own.default_factory, items)
-            if isinstance(own, collections.defaultdict)
-            else type(received)(items)
-        )
+        if isinstance(own, collections.defaultdict):
+            return collections.defaultdict(own.default_factory, items)
+        return type(received)(items)
     if isinstance(received, (list, tuple)):
         owns = own if isinstance(own, (list, tuple)) and len(own) == len(received) else [None] * len(received)
         return type(received)(
             fill_in(child, owns[index], f"{path}/{index}", takes_texts) for index, child in enumerate(received)
         )
-    return (
-        received.to(own.device) if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor) else received
-    )
+    if isinstance(received, torch.Tensor) and isinstance(own, torch.Tensor):
+        return received.to(own.device)
+    return received
 
 
-def checksum(tree: Any) -> int:
+def checksum(tree: object) -> int:
     """Returns 64 bits that are not all 0."""
     if isinstance(tree, torch.Tensor):
         pieces = tree.detach().to_dense().reshape(-1).split(1 << 20) if tree.numel() else ()
@@ -342,7 +345,7 @@ def checksum(tree: Any) -> int:
     return int.from_bytes(hashlib.sha256(repr(tree).encode()).digest()[:8], "little") | 1
 
 
-def kept_values(received: Any, own: Any, path: str) -> Iterator[str]:
+def kept_values(received: object, own: object, path: str) -> Iterator[str]:
     """Yields the path of each text or object that `fill_in` has kept, although the sender has another value."""
     if isinstance(received, _Opaque):
         if received.fingerprint != _fingerprint(own):
@@ -357,7 +360,7 @@ def kept_values(received: Any, own: Any, path: str) -> Iterator[str]:
         yield path
 
 
-def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
+def load_optimizer(optimizer: Optimizer, received: StateDict) -> None:
     """Loads another worker's `state_dict()`. Raises ValueError, and changes nothing, if it does not fit."""
     own, name = optimizer.state_dict(), type(optimizer).__name__
     # This worker may have made no step yet.
@@ -372,9 +375,9 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
             raise ValueError(f"the learning rate is {group['lr']}")
         group.update({key: mine[key] for key in MACHINE_OPTIONS if key in mine})
     parameters = [(group, tensor) for group in optimizer.param_groups for tensor in group["params"]]
-    layouts: dict[object, dict[str, Any]] = {}
+    layouts: dict[object, dict[str, object]] = {}
 
-    def layout_of(group: dict[str, Any], parameter: torch.Tensor, first_value: float) -> dict[str, Any]:
+    def layout_of(group: dict[str, object], parameter: torch.Tensor, first_value: float) -> dict[str, object]:
         kind = id(group), parameter.shape, parameter.dtype, first_value
         if kind not in layouts:
             layouts[kind] = _state_after_a_step(optimizer, group, parameter, first_value)
@@ -408,7 +411,8 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         group.update(loaded_group)
     optimizer.param_groups = groups
     for parameter, key, value, dtype in kept_types:  # load_state_dict() rounds all state to the parameter's type.
-        if (loaded := optimizer.state[parameter][key]).dtype != dtype:
+        loaded = optimizer.state[parameter][key]
+        if loaded.dtype != dtype:
             optimizer.state[parameter][key] = value.to(loaded.device, dtype)
     for parameter, values in optimizer.state.items():
         values.update(
@@ -420,7 +424,7 @@ def load_optimizer(optimizer: Optimizer, received: dict[str, Any]) -> None:
         )
 
 
-def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
+def _load_paged(optimizer: Any, received: StateDict) -> None:
     """Fills the tensors that an optimizer of bitsandbytes allocates.
 
     Its `load_state_dict` would move them out of paged memory.
@@ -449,7 +453,7 @@ def _load_paged(optimizer: Any, received: dict[str, Any]) -> None:
         }
 
 
-def own_attributes(owner: object) -> dict[str, Any]:
+def own_attributes(owner: object) -> dict[str, object]:
     """Returns the numbers that an optimizer or an average keeps outside its `state_dict()`.
 
     Many hand-written ones count steps there.
@@ -461,7 +465,7 @@ def own_attributes(owner: object) -> dict[str, Any]:
     }
 
 
-def load_attributes(owner: object, received: dict[str, Any]) -> None:
+def load_attributes(owner: object, received: dict[str, object]) -> None:
     """Loads another worker's `own_attributes`. An attribute may be None or missing until the first step."""
     own = own_attributes(owner)
     for name, value in received.items():
@@ -469,7 +473,7 @@ def load_attributes(owner: object, received: dict[str, Any]) -> None:
             vars(owner)[name] = fill_in(value, own.get(name), f"{type(owner).__name__}/{name}")
 
 
-def _is_attribute_state(owner: object, name: str, value: Any) -> bool:
+def _is_attribute_state(owner: object, name: str, value: object) -> bool:
     """Leaves out PyTorch's own attributes, and larger tensors, which may be views of the parameters."""
     if name in (_OF_OPTIMIZERS if isinstance(owner, Optimizer) else _OF_MODULES):
         return False
@@ -485,23 +489,21 @@ def _is_attribute_state(owner: object, name: str, value: Any) -> bool:
     return type(value) in (int, float, numpy.float64, numpy.ndarray, collections.deque)
 
 
-def laid_out_as(parameter: torch.Tensor, value: Any) -> Any:
+def laid_out_as(parameter: torch.Tensor, value: T) -> T | torch.Tensor:
     """Returns a part of the parameter's state with the parameter's strides.
 
     Fused optimizers need that for channels_last.
     """
-    if (
-        not isinstance(value, torch.Tensor)
-        or value.is_sparse
-        or value.shape != parameter.shape
-        or value.stride() == parameter.stride()
-    ):
+    if not isinstance(value, torch.Tensor) or value.is_sparse:
+        return value
+    if value.shape != parameter.shape or value.stride() == parameter.stride():
         return value
     return torch.empty_like(parameter, dtype=value.dtype, device=value.device).copy_(value)
 
 
-def _check(number: int, values: dict[str, Any], expected: dict[str, Any], fused: torch.Tensor | None) -> None:
-    if values and (missing := expected.keys() - values.keys()):
+def _check(number: int, values: Mapping[str, Any], expected: dict[str, object], fused: torch.Tensor | None) -> None:
+    missing = expected.keys() - values.keys()
+    if values and missing:
         raise ValueError(f"parameter {number} lacks {', '.join(sorted(missing))}")
     for key, value in values.items():
         # Some optimizers add keys later. A fused one needs tensors that match the parameter.
@@ -513,8 +515,8 @@ def _check(number: int, values: dict[str, Any], expected: dict[str, Any], fused:
 
 
 def _state_after_a_step(
-    optimizer: Optimizer, group: dict[str, Any], parameter: torch.Tensor, first_value: float
-) -> dict[str, Any]:
+    optimizer: Optimizer, group: dict[str, object], parameter: torch.Tensor, first_value: float
+) -> dict[str, object]:
     """Returns the state that the optimizer keeps for such a parameter, without its data.
 
     The result is empty if that is unknown.
@@ -541,7 +543,6 @@ def _state_after_a_step(
 def _describe(value: object) -> str:
     """Names the type and shape. Floating-point types count as one, because loading converts them."""
     if isinstance(value, torch.Tensor):
-        return (
-            f"a {'floating-point' if value.is_floating_point() else value.dtype} tensor of shape {list(value.shape)}"
-        )
+        kind = "floating-point" if value.is_floating_point() else value.dtype
+        return f"a {kind} tensor of shape {list(value.shape)}"
     return "a number" if isinstance(value, (int, float)) else f"a {type(value).__name__}"

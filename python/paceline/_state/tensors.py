@@ -8,7 +8,7 @@ import math
 import operator
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 from torch.nn.parameter import is_lazy
@@ -19,11 +19,13 @@ from paceline._base import transfers
 from paceline._state.bulk import Snapshot, ViewCopier
 from paceline.errors import InvalidArgument
 
-SMALL = 1 << 14  # Numbers in a tensor for which a call costs more than a copy.
+Layer = TypeVar("Layer", bound=torch.nn.Module)
+
+SMALL = 1 << 14  # Values in a tensor for which a call costs more than a copy.
 # Minimum number of floats in a bucket, except the last: of a large and of a small model.
-_BUCKET, _LEAST_BUCKET = 1 << 20, 1 << 17
+_BUCKET, _MIN_BUCKET = 1 << 20, 1 << 17
 _CHUNK = 1 << 20  # Maximum number of floats in one transfer.
-_HASHED = 1 << 24  # Numbers that the hash adds at a time.
+_HASHED = 1 << 24  # Values that the hash adds at a time.
 # Buffers in the formats of GPTQ, AWQ and int8.
 _QUANTIZED = {"qweight", "qzeros", "scales", "g_idx", "weight", "weight_scale", "bias"}
 _SAMPLED_TENSORS, _SAMPLED_VALUES = 16, 16
@@ -127,11 +129,8 @@ def chunks_of(tensors: Sequence[torch.Tensor | None], offsets: Sequence[int]) ->
     chunks: list[Chunk] = []
     for tensor, offset in zip(tensors, offsets):
         for piece in () if tensor is None else _slices(tensor.detach()):
-            follows = chunks and (chunks[-1].stop, chunks[-1].device, chunks[-1].dtype) == (
-                offset,
-                piece.device,
-                piece.dtype,
-            )
+            place = offset, piece.device, piece.dtype
+            follows = chunks and (chunks[-1].stop, chunks[-1].device, chunks[-1].dtype) == place
             if not follows or offset + piece.numel() - chunks[-1].start > _CHUNK:
                 chunks.append(Chunk(offset, piece))
             chunks[-1].pieces.append(piece)
@@ -287,11 +286,11 @@ class FlatView:
 
 
 class FlatModel:
-    """The tensors that travel: first the floating-point buffers, then the parameters that train.
+    """The tensors that are sent: first the floating-point buffers, then the parameters that train.
 
     A backward pass completes the vector from its end. The optimizers may train parameters
-    that no model has, such as the temperature of a loss. These travel too, and so do the frozen parameters in
-    `trained`. The weights of `frozen_models` never travel. They only count among the `frozen_tensors`.
+    that no model has, such as the temperature of a loss. These are sent too, and so are the frozen parameters in
+    `trained`. The weights of `frozen_models` are never sent. They only count among the `frozen_tensors`.
 
     Raises
     ------
@@ -312,7 +311,7 @@ class FlatModel:
         self._views: dict[int, FlatView] = {}  # By the ids of their vectors.
         self._optimizers = optimizers
         self._lazy = [weight for model in self.modules for weight in model.parameters() if is_lazy(weight)]
-        self.added: set[torch.Tensor] = set()  # Parameters that have begun to train, and do not travel.
+        self.added: set[torch.Tensor] = set()  # Parameters that have begun to train, and are not sent.
         buffers: dict[torch.Tensor, tuple[str, torch.nn.Module, str]] = {}
         for number, model in enumerate(self.modules):
             prefix = f"{number}." if len(models) > 1 else ""
@@ -357,7 +356,7 @@ class FlatModel:
         self.offsets = [0, *itertools.accumulate(shape.numel() for shape in self.shapes)]
         self.size = self.offsets[-1]
         self.buckets: list[range] = []  # Ranges of the parameters' indices in `names`.
-        begin, floats = self.buffer_count, min(_BUCKET, max(_LEAST_BUCKET, self.size // 8))
+        begin, floats = self.buffer_count, min(_BUCKET, max(_MIN_BUCKET, self.size // 8))
         for end in range(begin + 1, len(self.names) + 1):
             if self.offsets[end] - self.offsets[begin] >= floats or end == len(self.names):
                 self.buckets.append(range(begin, end))
@@ -371,12 +370,16 @@ class FlatModel:
         """Maps a float32 vector of `size` floats. Keep the result, because making it takes time."""
         return FlatView(self.shapes, vector)
 
-    def layers(self, *kinds: type) -> list[Any]:
-        """Returns the modules of these classes at any depth, or by default all."""
-        return [layer for model in self.modules for layer in model.modules() if isinstance(layer, kinds or object)]
+    def layers(self) -> list[torch.nn.Module]:
+        """Returns the modules at any depth."""
+        return [layer for model in self.modules for layer in model.modules()]
+
+    def layers_of(self, kind: type[Layer]) -> list[Layer]:
+        return [layer for layer in self.layers() if isinstance(layer, kind)]
 
     def sparse_weights(self) -> set[torch.Tensor]:
-        return {layer.weight for layer in self.layers(torch.nn.Embedding, torch.nn.EmbeddingBag) if layer.sparse}
+        kinds = torch.nn.Embedding, torch.nn.EmbeddingBag
+        return {layer.weight for layer in self.layers() if isinstance(layer, kinds) and layer.sparse}
 
     def all_buffers(self) -> dict[str, torch.Tensor]:
         """Returns all buffers but the frozen ones.
@@ -410,7 +413,7 @@ class FlatModel:
         return self._views[id(vector)]
 
     def gradient_types(self, is_scaled: bool) -> list[torch.dtype]:
-        """Returns the type in which each parameter's gradient travels.
+        """Returns the type in which each parameter's gradient is sent.
 
         Without its loss scale, float16 would lose small values.
         """
@@ -436,7 +439,7 @@ class FlatModel:
             if not tensor.is_floating_point() or tensor.dtype == torch.float64
         }
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[dict[str, object]]:
         """Returns the tensors as the worker's library wants them."""
         aliases = {self._aliases[parameter][0]: self._aliases[parameter][1:] for parameter in self.parameters}
         return [
@@ -529,10 +532,9 @@ class FlatModel:
     def reset_broken_statistics(self) -> None:
         """A forward pass on a bad machine leaves NaN in the running statistics, and no later batch removes it."""
         for layer in self.layers():
-            if hasattr(layer, "reset_running_stats") and not all(
-                buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()
-            ):
-                layer.reset_running_stats()
+            reset = getattr(layer, "reset_running_stats", None)
+            if reset and not all(buffer.is_meta or buffer.isfinite().all() for buffer in layer.buffers()):
+                reset()
 
     def frozen_tensors(self) -> Iterator[tuple[list[str], torch.Tensor]]:
         """Yields each frozen parameter and buffer with its names.
@@ -547,7 +549,7 @@ class FlatModel:
 
     def frozen_hash(self) -> str:
         """Returns a hash of the bits of the frozen tensors. It is empty if there are none."""
-        facts: list[Any] = []
+        facts: list[tuple[str, tuple[int, ...], list[int]]] = []
         for names, weight in self.frozen_tensors():
             sums = bit_sums(weight)
             facts += [(name, tuple(weight.shape), sums) for name in names]
@@ -565,5 +567,6 @@ class FlatModel:
         for number, model in enumerate(self.modules):
             prefix = f"{number}." if len(self.modules) > 1 else ""
             for name, parameter in model.named_parameters(remove_duplicate=False):
-                if parameter.is_meta and (values := _compat.offloaded_weight(model, name)) is not None:
+                values = _compat.offloaded_weight(model, name) if parameter.is_meta else None
+                if values is not None:
                     yield [prefix + _compat.plain_name(name)], values.to(parameter.dtype)

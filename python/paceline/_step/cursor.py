@@ -12,7 +12,7 @@ import enum
 import itertools
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Sized
 from typing import Any
 
 from paceline._base import watchdog
@@ -103,9 +103,9 @@ class Cursor:
     @property
     def is_behind(self) -> bool:
         """Whether the script's loop is in an epoch that the run has left. Its model is then not that of this epoch."""
-        return (
-            self.epoch < self.progress.epoch if self.run_epoch == TRAINING_OVER else 0 <= self.epoch < self.run_epoch
-        )
+        if self.run_epoch == TRAINING_OVER:
+            return self.epoch < self.progress.epoch
+        return 0 <= self.epoch < self.run_epoch
 
     @property
     def is_done(self) -> bool:
@@ -155,7 +155,9 @@ class Cursor:
                 return dataclasses.replace(
                     self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1
                 )
-            if not self._is_past_stream(assignment) and (window := self._window(assignment)):
+            if self._is_past_stream(assignment):
+                continue
+            if window := self._window(assignment):
                 return self._with_audit(window, assignment)
         return None
 
@@ -189,17 +191,14 @@ class Cursor:
                 self._take_idle_order(answer)
                 return self._next_assignment(may_read)
             self._apply_pause(answer)
-            if (
-                answer.reason is Reason.COMPLETE
-                and sync_step
-                and sync_step <= self.progress.step
-                and self._backend.replicates
-            ):
+            has_reached_sync_step = sync_step and sync_step <= self.progress.step
+            if answer.reason is Reason.COMPLETE and has_reached_sync_step and self._backend.replicates:
                 continue
-            if answer.reason is not Reason.RESTORED and self.progress.epoch < self.epoch:
-                self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
-            elif answer.reason is not Reason.RESTORED:
+            if answer.reason is Reason.RESTORED:
+                continue
+            if self.progress.epoch >= self.epoch:
                 break
+            self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
         if may_read and self.is_in_epoch:
             self._catch_up()
         self.is_in_epoch = False
@@ -243,7 +242,7 @@ class Cursor:
             self.restores += 1
             # A replica from the start of the next epoch has the weights with which this epoch has ended.
             ends_epoch = (self.progress.epoch, self.progress.step) == (self.epoch + 1, self.progress.epoch_start)
-            self.run_epoch = self.progress.epoch - ends_epoch
+            self.run_epoch = self.progress.epoch - 1 if ends_epoch else self.progress.epoch
             if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
                 offset_seeds(pause.step * 1009)
 
@@ -278,9 +277,8 @@ class Cursor:
             self._backend.report(Effect.UNCHECKED, "other_epoch", text)
         # A repeat needs a shared loader to read the same samples again, and an optimizer whose update the session can
         # suppress.
-        is_repeatable = (
-            bool(assignment.exchange and order and self._replica.optimizers) and not progress.carries_gradients
-        )
+        can_redo = bool(assignment.exchange and order and self._replica.optimizers)
+        is_repeatable = can_redo and not progress.carries_gradients
         if assignment.exchange and not is_repeatable:
             assert self._backend.replicates
             self._backend.pin_step()
@@ -292,7 +290,12 @@ class Cursor:
         if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
             order.move_script_generators(progress.epoch)
         iterations = self._iterations(assignment)
-        start = Start.REPEATABLE if is_repeatable else Start.VOID if is_void else Start.PINNED
+        if is_repeatable:
+            start = Start.REPEATABLE
+        elif is_void:
+            start = Start.VOID
+        else:
+            start = Start.PINNED
         index = step - progress.epoch_start
         kind = Kind.EXTRA if assignment.is_extra else Kind.STEP
         window = Window(kind, step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
@@ -339,8 +342,8 @@ class Cursor:
         An audit's readings take no batch statistics, so `min_part` does not limit them.
         """
         division = self._setup.division
-        least = max(division.min_samples, self._rounded_up(self.rule.min_part))
-        return dataclasses.replace(division, min_samples=least, pads_window=self.pads_windows)
+        min_samples = max(division.min_samples, self._rounded_up(self.rule.min_part))
+        return dataclasses.replace(division, min_samples=min_samples, pads_window=self.pads_windows)
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         cutter = self._setup.cutter
@@ -379,28 +382,33 @@ class Cursor:
                     self._backend, "a worker has skipped its part, and the whole batch does not fit into memory"
                 )
         iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
-        iterations = [dataclasses.replace(iteration, weight=iteration.weight * decides) for iteration in iterations]
+        iterations = [dataclasses.replace(one, weight=one.weight if decides else 0.0) for one in iterations]
         return dataclasses.replace(window, kind=Kind.WHOLE_REPEAT, iterations=iterations, task=None)
 
     def dummy_window(self, iterations: int = 0) -> Window:
+        """Returns a window without weight. By default it has as many iterations as the script expects in a step."""
         if self.is_past_schedule:
             self._count_dummy_past_schedule()
+        division = self._setup.division
+        batch = self._dummy_batch(may_shrink=bool(iterations) or self.rule.has_passed_audit)
+        if not iterations:
+            expects_all_batches = division.keeps_iterations or self.pads_windows
+            iterations = division.accumulation if expects_all_batches else 1
+        self.has_had_window = True
+        dummies = [Iteration(batch, 0.0, updates=False) for _ in range(iterations)]
+        return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, dummies)
+
+    def _dummy_batch(self, may_shrink: bool) -> Any:
+        """Returns the indices of a dummy's batch, or None without a loader."""
         division, cutter = self._setup.division, self._setup.cutter
         batch = self._setup.dummy_batch(self.progress.epoch)
-        takes_parts = iterations or self.rule.has_passed_audit
-        if batch is not None and takes_parts and not self._setup.settings.policy:  # The others wait for these dummies.
+        if batch is None:
+            return None
+        if may_shrink and not self._setup.settings.policy:  # The other workers wait for these dummies.
             batch = division.shrink(batch)
-        if batch is not None and cutter.limit and division.batch_size:
+        if cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
-        iterations = iterations or (division.accumulation if division.keeps_iterations or self.pads_windows else 1)
-        self.has_had_window = True
-        return Window(
-            Kind.DUMMY,
-            self.progress.step,
-            self.epoch,
-            0,
-            [Iteration(batch, 0.0, updates=False) for _ in range(iterations)],
-        )
+        return batch
 
     def _count_dummy_past_schedule(self) -> None:
         """Each further loop gets one dummy, so a limit in epochs or in the loop's own count ends it.
@@ -435,13 +443,10 @@ class Cursor:
     # ---- epochs ----
 
     def begin_epoch(self, epoch: int) -> None:
+        is_ahead_of_replica = epoch > self.epoch > self.progress.epoch
         if not self._is_attached:
             self.progress.epoch = epoch
-        elif (
-            epoch > self.epoch > self.progress.epoch
-            and self._backend.replicates
-            and not self._setup.settings.is_main_now
-        ):
+        elif is_ahead_of_replica and self._backend.replicates and not self._setup.settings.is_main_now:
             # A script that is ahead must not make the run skip epochs.
             self._advance_epoch(self.progress.epoch + 1, skipped=0)
         elif epoch > self.progress.epoch:
@@ -475,12 +480,10 @@ class Cursor:
 
     def _advance_epoch(self, epoch: int, skipped: int) -> None:
         progress = self.progress
-        # On the parameter server each epoch has its full length, wherever this script has left its loop.
-        start = (
-            progress.step
-            if self._backend.replicates
-            else progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
-        )
+        if self._backend.replicates:
+            start = progress.step
+        else:  # On the parameter server each epoch has its full length, wherever this script has left its loop.
+            start = progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
         if isinstance(self._setup.order, Stream):
             start = progress.epoch_start + self._leave_stream(self._setup.order)
         elif self._setup.order and progress.step > progress.epoch_start:
@@ -517,9 +520,11 @@ class Cursor:
         """Withdraws a step that has not begun, and merges the local steps."""
         if self.audited.waiting:
             self.audited = AuditState()
-        while (answer := self._backend.flush()).reason is Reason.RESTORED:
+        while True:
+            answer = self._backend.flush()
             self._apply_pause(answer)
-        self._apply_pause(answer)
+            if answer.reason is not Reason.RESTORED:
+                return
 
     def end_loop(self) -> None:
         has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
@@ -544,13 +549,12 @@ class Cursor:
         further windows. There, a worker without a part computes one task of the audit in place of its dummy
         iterations.
         """
-        if not (audit := assignment.audit).number:
+        audit = assignment.audit
+        if not audit.number:
             return window
-        window, batches, order = (
-            dataclasses.replace(window, audit=audit),
-            self._batches_of(assignment.step),
-            self._setup.order,
-        )
+        window = dataclasses.replace(window, audit=audit)
+        batches = self._batches_of(assignment.step)
+        order = self._setup.order
         if isinstance(order, Order):
             self._begin_audit(audit, order.batches(window.epoch), window.index * self._setup.division.accumulation)
         else:
@@ -572,15 +576,14 @@ class Cursor:
         if pause.reason is Reason.SIT_OUT:
             self.audited = AuditState()
         else:
-            self._begin_dry_runs(
-                pause.audit, Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING
-            )
+            kind = Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING
+            self._begin_dry_runs(pause.audit, kind)
 
     def _begin_dry_runs(self, audit: Audit, kind: Kind) -> None:
         """Queues the dry runs of a background audit or a calibration.
 
-        Any batches will do, because this worker may not know the run's order of the data yet. It takes them from the
-        middle of the epoch, because some samplers put the longest batch first.
+        The batches are arbitrary, because this worker may not know the run's order of the data yet. It takes them from
+        the middle of the epoch, because some samplers put the longest batch first.
         """
         order, epoch = self._setup.order, self.progress.epoch
         if order is None:  # A script without a loader has no batches for dry runs.
@@ -598,7 +601,7 @@ class Cursor:
         """
         if audit.number != self.audited.number or not audit.number:
             division = self._setup.division
-            count = len(batches) - (len(batches) > division.accumulation)
+            count = len(batches) - 1 if len(batches) > division.accumulation else len(batches)
             candidates = [
                 batches[(first + number) % count]
                 for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))
@@ -608,9 +611,8 @@ class Cursor:
     def _queue_dry_runs(self, audit: Audit, kind: Kind) -> None:
         for task in audit.tasks:
             batches = self._audited_batches()
-            if iterations := [
-                dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)
-            ]:
+            iterations = [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]
+            if iterations:
                 window = Window(
                     kind, 0, 0, 0, iterations, rule=self.rule, audit=audit, task=task, audited_batches=len(batches)
                 )
@@ -628,23 +630,38 @@ class Cursor:
 
     def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
         """Returns the iterations of a task, in a step that has these batches. A task that does not fit has none."""
-        span, audited, division = [task.begin, task.end], self._audited_batches(), self._setup.division
-        if audited and division.batch_size:  # A small audit must not shrink with a short window.
-            samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
-            front = min(samples, max(contrast.FRONT, 3 * division.min_samples))
-            span = [max(position, min(position, front) * division.units // max(1, samples)) for position in span]
-        iterations = (
-            division.iterations(Assignment(0, "exact", [Part(0, *span)]), lambda _: audited, audited[0])
-            if audited
-            else []
-        )
+        audited, division = self._audited_batches(), self._setup.division
+        if not audited:
+            return []
+        part = self._part_of_task(task, audited)
+        iterations = division.iterations(Assignment(0, "exact", [part]), lambda _: audited, audited[0])
         if task.swaps and iterations:
             iterations = self._swapped(iterations, task.swaps)
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
-        shapes = {(len(own), division.batch_size and len(set(map(len, own))) == 1) for own in (batches, audited)}
-        if len(shapes) > 1 or not any(one.weight for one in iterations):
+        if self._layout(batches) != self._layout(audited):
+            return []
+        if not any(one.weight for one in iterations):
             return []
         return self._pad_with_dummies(self._cut(iterations), len(batches))
+
+    def _part_of_task(self, task: AuditTask, audited: Sequence[Sized]) -> Part:
+        """Returns the task's positions. It stretches them in a short window, so that a small audit does not shrink."""
+        division = self._setup.division
+        if not division.batch_size:
+            return Part(0, task.begin, task.end)
+        samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
+        front = min(samples, max(contrast.FRONT, 3 * division.min_samples))
+
+        def stretched(position: int) -> int:
+            return max(position, min(position, front) * division.units // max(1, samples))
+
+        return Part(0, stretched(task.begin), stretched(task.end))
+
+    def _layout(self, batches: Sequence[Sized]) -> tuple[int, bool]:
+        """Returns the number of batches, and whether they are divisible batches of one size."""
+        if not self._setup.division.batch_size:
+            return len(batches), False
+        return len(batches), len(set(map(len, batches))) == 1
 
     def _swapped(self, iterations: list[Iteration], swaps: int) -> list[Iteration]:
         """Swaps what the run may give to different workers: samples, or else whole micro-batches.
@@ -652,17 +669,20 @@ class Cursor:
         Returns nothing if it can do neither.
         """
         division, group = self._setup.division, self._group()
-        if not self.slices_batches and len(iterations) > 1 and not division.keeps_iterations:
+        if not self.slices_batches:
+            if len(iterations) <= 1 or division.keeps_iterations:
+                return []
             swapped = contrast.swap(iterations, 1, swaps)
             return [dataclasses.replace(new, exchanges=old.exchanges) for old, new in zip(iterations, swapped)]
-        if not self.slices_batches or len(iterations[0].indices) < 2 * group:
+
+        def with_swapped_samples(one: Iteration) -> Iteration:
+            if len(one.indices) < 2 * group:
+                return one
+            return dataclasses.replace(one, indices=contrast.swap(one.indices, group, swaps))
+
+        if len(iterations[0].indices) < 2 * group:  # A swap needs two groups of samples.
             return []
-        return [
-            dataclasses.replace(one, indices=contrast.swap(one.indices, group, swaps))
-            if len(one.indices) >= 2 * group
-            else one
-            for one in iterations
-        ]
+        return [with_swapped_samples(one) for one in iterations]
 
     def _group(self) -> int:
         """Returns the number of neighbouring samples that an audit keeps together."""
@@ -693,9 +713,8 @@ class Cursor:
             return iterations
         if self.follows_windows and self.rule.has_passed_audit:
             return iterations
-        iterations = iterations + [Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)] * (
-            count - len(iterations)
-        )
+        dummy = Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)
+        iterations = iterations + [dummy] * (count - len(iterations))
         return [
             dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
         ]

@@ -26,10 +26,8 @@ def _report_cores(backend: Backend, settings: Settings) -> None:
     except OSError:  # A worker in a container cannot see its agent.
         return
     if settings.local == 0 and cores < settings.locals:
-        text = (
-            f"{settings.locals} workers with GPUs share {cores} CPU core{'s' * (cores > 1)} on their machine, "
-            "so the GPUs will wait"
-        )
+        noun = "cores" if cores > 1 else "core"
+        text = f"{settings.locals} workers with GPUs share {cores} CPU {noun} on their machine, so the GPUs will wait"
         way_out = f"Under Slurm, add --cpus-per-task={4 * settings.locals}. Under mpirun, add --bind-to none"
         backend.report(Effect.NOTE, "few_cores", f"{text}. {way_out}")
 

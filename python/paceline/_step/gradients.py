@@ -14,26 +14,32 @@ import itertools
 import math
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, SupportsFloat
+from typing import NamedTuple, SupportsFloat, TypeVar
 
 import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Exchange, Rerouted, ValueSource, Vote
+from paceline._base.backend import Assignment, Exchange, Rerouted, TensorViews, ValueSource, Vote
 from paceline._base.clock import clock
 from paceline._state.norms import GradientSampler, Norm, sample_rows
-from paceline._state.tensors import FlatModel, FlatView
+from paceline._state.tensors import FlatModel
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 from paceline._step.step_loss import StepLoss, Term
+
+Hook = TypeVar("Hook")
 
 _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until the squares of valid gradients overflow.
 
 
 def _norm(tensors: Sequence[torch.Tensor]) -> float:
-    """Returns the Euclidean norm of all numbers. It waits once for each device other than the CPU."""
+    """Returns the Euclidean norm of all values. It waits once for each device other than the CPU."""
     return float(Norm(tensors))
+
+
+def _dense(gradients: Sequence[torch.Tensor | None]) -> list[torch.Tensor | None]:
+    return [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
 
 
 class SchedulerBallot(NamedTuple):
@@ -62,29 +68,28 @@ class _Route:
         self._model, self._collective = model, assignment.collective
         self._own_flat = assignment.flat or model.cached_view(own.vector)
         self.own = self.exchange = own
-        self.flat: FlatView | None = None
+        self.flat: TensorViews | None = None
 
     def load(self, bucket: range, weight: SupportsFloat, scale: SupportsFloat, sends: bool) -> None:
         if not self.flat or bucket == self._model.buckets[-1]:  # A gradient begins with its last bucket.
-            self.exchange, self.flat = (self._collective() if self._collective else None) or (self.own, self._own_flat)
+            self.exchange, self.flat = self._choose()
         model, flat, exchange = self._model, self.flat, self.exchange
-        gradients = [
-            own.grad for own in model.parameters[bucket.start - model.buffer_count : bucket.stop - model.buffer_count]
-        ]
+        parameters = model.parameters[bucket.start - model.buffer_count : bucket.stop - model.buffer_count]
+        gradients = [parameter.grad for parameter in parameters]
         is_collective = exchange is not self.own
 
         def job() -> None:
             if float(weight) != 0:
-                dense = [
-                    gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient
-                    for gradient in gradients
-                ]
-                flat.load(bucket, dense, float(scale))
+                flat.load(bucket, _dense(gradients), float(scale))
             if sends or is_collective:
                 exchange.ready(len(model.names) + 1 + flat.offsets[bucket.start], float(weight))
 
         # A bucket without gradients writes zeros to the vector, so it needs that device's side stream too.
         model.copier.start(job, [*gradients, flat.vector], in_thread=is_collective and sends)
+
+    def _choose(self) -> tuple[Exchange, TensorViews]:
+        offer = self._collective() if self._collective else None
+        return offer or (self.own, self._own_flat)
 
 
 class GradientAverager:
@@ -105,7 +110,7 @@ class GradientAverager:
     vote
         The step's vote on skipped iterations, if it has one.
     loss
-        Loss that travels in the header, and its mean after the exchange.
+        Loss that is sent in the header, and its mean after the exchange.
     ballot, tallied
         This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`).
     is_audit_only
@@ -230,15 +235,26 @@ class GradientAverager:
         Nothing tells which of several scalers has scaled it.
         """
         has_one_scale = sum(map(_compat.has_scaled, self._scalers)) <= 1
-        self.loss.running = (
-            Term(transfers.number(loss.detach()), self._fetch_scale()) if loss is not None and has_one_scale else None
-        )
+        if loss is not None and has_one_scale:
+            self.loss.running = Term(transfers.number(loss.detach()), self._fetch_scale())
+        else:
+            self.loss.running = None
 
     def _before_gradient(self, parameter: torch.Tensor, _: torch.Tensor) -> None:
-        if self._route and 0 not in (norms := self._was_kept.setdefault(parameter, [])):
-            found = [] if parameter.grad is None else [parameter.grad.detach()]
-            would_wait = found and not found[0].is_cpu and not found[0].is_sparse
-            norms.append(transfers.number(_compat.total_norm(found)) if would_wait else _norm(found) if found else 0)
+        """Records the norm that `.grad` has before this backward pass, for `adds_to_earlier_step`."""
+        if not self._route:
+            return
+        norms = self._was_kept.setdefault(parameter, [])
+        if 0 in norms:  # The script has cleared the gradient in this step already.
+            return
+        if parameter.grad is None:
+            norms.append(0)
+            return
+        gradient = parameter.grad.detach()
+        if gradient.is_cpu or gradient.is_sparse:
+            norms.append(_norm([gradient]))
+        else:  # Reading the norm now would wait for the device.
+            norms.append(transfers.number(_compat.total_norm([gradient])))
 
     def _on_gradient(self, index: int, _: torch.Tensor) -> None:
         if index in self._quiet:
@@ -258,14 +274,14 @@ class GradientAverager:
     def _send_complete_buckets(self, index: int) -> None:
         buckets = self._model.buckets
         # Under reentrant checkpointing, a shared weight gets a second gradient after its first one has left.
-        self._needs_resend |= index >= buckets[self._unsent - 1].stop
+        if index >= buckets[self._unsent - 1].stop:
+            self._needs_resend = True
         while self._unsent > 1 and self._complete.issuperset(buckets[self._unsent - 1]):
             self._load_bucket(sends=True)
         # The next bucket waits at least for its first missing gradient, which usually comes last.
         bucket = buckets[self._unsent - 1]
-        self._quiet = range(
-            next(itertools.filterfalse(self._complete.__contains__, bucket), bucket.stop) + 1, bucket.stop
-        )
+        first_missing = next(itertools.filterfalse(self._complete.__contains__, bucket), bucket.stop)
+        self._quiet = range(first_missing + 1, bucket.stop)
 
     @clock.overhead
     def _on_backward_end(self) -> None:
@@ -386,32 +402,32 @@ class GradientAverager:
         else:  # The vector is already on the device, so the copy needs no side stream.
             store()
 
-    def _new_target(self, flat: FlatView, index: int, has_mean: bool) -> torch.Tensor | None:
+    def _new_target(self, flat: TensorViews, index: int, has_mean: bool) -> torch.Tensor | None:
         """Replaces a gradient that cannot take the mean.
 
         Returns the new one if it is dense, and still needs the mean.
         """
         parameter = self._model.parameters[index - self._model.buffer_count]
-        gradient = parameter.grad
         if not has_mean:
             parameter.grad = None
-        elif parameter in self._sparse if gradient is None else gradient.is_sparse:
-            parameter.grad = (flat.values(index).to_sparse(1) * float(self._scale)).to(
-                parameter.device, parameter.dtype
-            )
-        else:
-            parameter.grad = torch.empty_like(parameter)
-            return parameter.grad
-        return None
+            return None
+        gradient = parameter.grad
+        is_sparse = parameter in self._sparse if gradient is None else gradient.is_sparse
+        if is_sparse:
+            mean = flat.values(index).to_sparse(1) * float(self._scale)
+            parameter.grad = mean.to(parameter.device, parameter.dtype)
+            return None
+        parameter.grad = torch.empty_like(parameter)
+        return parameter.grad
 
     def _buffer_targets(
-        self, flat: FlatView, buffers: list[torch.Tensor], own: torch.Tensor
+        self, flat: TensorViews, buffers: list[torch.Tensor], own: torch.Tensor
     ) -> list[torch.Tensor | None]:
         """Returns the buffers that get the mean.
 
         Where the mean differs only by rounding, a buffer keeps its own value.
 
-        Even a mean of equal numbers has a rounding error, which must not change a constant such as a mask.
+        Even a mean of equal values has a rounding error, which must not change a constant such as a mask.
         """
         mean, offsets = flat.span(range(len(buffers))), self._model.offsets
         is_same = torch.isclose(mean, own, rtol=1e-6, atol=0)
@@ -425,7 +441,7 @@ class GradientAverager:
     # ---- checks before the update ----
 
     def screen(self, is_scaled: bool) -> None:
-        """Shows the norm of the gradients to the run, which makes the step void if they look like garbage."""
+        """Shows the norm of the gradients to the run, which makes the step void if they look corrupt."""
         if self._screen is None or self.is_void:
             return
         by_parameter = self._model.gradients()
@@ -437,11 +453,9 @@ class GradientAverager:
         # The gradient guard already checks all that a worker sends. So a sample of rows is enough to notice local
         # damage.
         assignment = self._assignment
-        step = (
-            assignment.step
-            if assignment and (assignment.is_compared or assignment.mode in ("local", "pushed"))
-            else None
-        )
+        step = None
+        if assignment and (assignment.is_compared or assignment.mode in ("local", "pushed")):
+            step = assignment.step
         sample = self._sampler.sample(by_parameter, step)
         if assignment and assignment.is_compared:
             self._compared.append(Norm(sample))
@@ -471,8 +485,10 @@ class GradientAverager:
 
         It reads the exchanged mean, because clipping may have changed `.grad`.
         """
-        model, flat = self._model, self._route.flat if self._route else None
-        if not flat or math.isfinite(_norm(flat.views[model.buffer_count :])):
+        if not self._route or not self._route.flat:
+            return False
+        model, flat = self._model, self._route.flat
+        if math.isfinite(_norm(flat.views[model.buffer_count :])):  # One norm is cheaper than a check of each tensor.
             return False
         own = {parameter for group in optimizer.param_groups for parameter in group["params"]}
         return any(tensor in own and not view.isfinite().all() for tensor, view in zip(model.tensors(), flat.views))
@@ -484,16 +500,23 @@ class GradientAverager:
 
         Returns False if they need it, but cannot get it.
         """
-        gradients = [] if self.backward_passes or self.factor == 1 else self._gradients()
-        if self._has_had_backward or not is_possible:  # They may be older gradients.
-            return not gradients or not _norm(gradients)
-        for parameter in self._model.parameters if gradients else ():
-            parameter.grad = None if parameter.grad is None else parameter.grad.detach() * self.factor
+        if self.backward_passes or self.factor == 1:
+            return True
+        gradients = self._gradients()
+        if not gradients:
+            return True
+        if self._has_had_backward or not is_possible:  # They may be older gradients, so only zeros are safe.
+            return _norm(gradients) == 0
+        for parameter in self._model.parameters:
+            if parameter.grad is not None:
+                parameter.grad = parameter.grad.detach() * self.factor
         return True
 
     def apply_factors(self) -> None:
         """From now on, multiplies what a backward pass adds to `.grad` by `factor`."""
-        for parameter in () if self._scales else self._model.parameters:
+        if self._scales:
+            return
+        for parameter in self._model.parameters:
             self._hook(parameter, functools.partial(_compat.before_accumulation, parameter), self._times_factor)
         self._scales = True
 
@@ -521,7 +544,7 @@ class GradientAverager:
         return gradient if self.factor == 1 else gradient * self.factor
 
     def _gradients(self) -> list[torch.Tensor]:
-        return [gradient for parameter in self._model.parameters if (gradient := parameter.grad) is not None]
+        return [gradient for gradient in self._model.gradients() if gradient is not None]
 
     def _fingerprints(self) -> dict[int, tuple[int, int]]:
         """Returns the identity of each gradient and its number of writes, by the index of its parameter."""
@@ -532,7 +555,12 @@ class GradientAverager:
             if gradient is not None
         }
 
-    def _hook(self, parameter: torch.Tensor, register: Callable[..., Any], hook: Callable[..., object]) -> None:
+    def _hook(
+        self,
+        parameter: torch.Tensor,
+        register: Callable[[Hook], contextlib.AbstractContextManager[object]],
+        hook: Hook,
+    ) -> None:
         is_trained = parameter.requires_grad  # A GAN may have frozen one of its networks just now.
         parameter.requires_grad_()
         self.hooks.enter_context(register(hook))

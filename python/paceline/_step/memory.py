@@ -7,7 +7,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import torch
 
@@ -27,10 +27,18 @@ def training_bytes(model: FlatModel, optimizers: Sequence[torch.optim.Optimizer]
     total = 0
     for optimizer in optimizers:
         for group in optimizer.param_groups:
-            vectors = 2 if type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) else 0
-            vectors += type(optimizer) is torch.optim.SGD and bool(group["momentum"])
-            total += (1 + vectors) * sum(parameter.nbytes for parameter in group["params"] if parameter in dense)
+            vectors = 1 + _state_vectors(optimizer, group)  # The first one is the gradient.
+            total += vectors * sum(parameter.nbytes for parameter in group["params"] if parameter in dense)
     return total
+
+
+def _state_vectors(optimizer: torch.optim.Optimizer, group: Mapping[str, object]) -> int:
+    """Returns how many tensors of a parameter's size the optimizer is known to keep."""
+    if type(optimizer) in (torch.optim.Adam, torch.optim.AdamW):
+        return 2
+    if type(optimizer) is torch.optim.SGD and group["momentum"]:
+        return 1
+    return 0
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:
@@ -68,38 +76,41 @@ class Cutter:
     limit: int = 0
     accumulation: int = 0
 
-    def cut(self, iterations: list[Iteration], least: int) -> list[Iteration]:
-        """Each new iteration should have `least` samples or more."""
+    def cut(self, iterations: list[Iteration], min_samples: int) -> list[Iteration]:
+        """Each new iteration should have `min_samples` samples or more."""
         sizes = [len(iteration.indices) for iteration in iterations]
         counts = [-(-size // self.limit) for size in sizes]
         if max(counts) == 1 and self.accumulation in (0, len(iterations)):
             return iterations
         while self.accumulation and sum(counts) % self.accumulation:
             largest = max(range(len(sizes)), key=lambda index: sizes[index] // (counts[index] + 1))
-            if sizes[largest] // (counts[largest] + 1) < least:
+            if sizes[largest] // (counts[largest] + 1) < min_samples:
                 break
             counts[largest] += 1
         smaller = [one for iteration, count in zip(iterations, counts) for one in self._split(iteration, count)]
         if not self.accumulation:
             return smaller
-        dummy = Iteration(iterations[0].indices[:least], 0.0, exchanges=False, updates=False, ends_batch=False)
+        dummy = Iteration(iterations[0].indices[:min_samples], 0.0, exchanges=False, updates=False, ends_batch=False)
         held = [dataclasses.replace(one, updates=False) for one in smaller[:-1]]
         return [*(dataclasses.replace(dummy) for _ in range(-len(smaller) % self.accumulation)), *held, smaller[-1]]
 
     def _split(self, one: Iteration, count: int) -> list[Iteration]:
         size = len(one.indices)
-        bounds = itertools.pairwise(size * number // count for number in range(count + 1))
-        return [
-            dataclasses.replace(
+        bounds = [size * number // count for number in range(count + 1)]
+        whole = one.whole or (one.indices if count > 1 else None)
+        pieces = []
+        for begin, end in itertools.pairwise(bounds):
+            is_last = end == size
+            piece = dataclasses.replace(
                 one,
                 indices=one.indices[begin:end],
                 weight=one.weight * (end - begin) / size,
-                exchanges=one.exchanges and end == size,
-                whole=one.whole or (one.indices if count > 1 else None),
-                ends_batch=end == size if self.accumulation else None,
+                exchanges=one.exchanges and is_last,
+                whole=whole,
+                ends_batch=is_last if self.accumulation else None,  # None leaves the accumulation to the adapter.
             )
-            for begin, end in bounds
-        ]
+            pieces.append(piece)
+        return pieces
 
 
 class Accumulator:
@@ -148,17 +159,18 @@ class Accumulator:
         if not self._ends_batch:
             return None
         for number, total in self._open.items():
-            self._done[number] = (
-                total / self._weight + self._done[number] if number in self._done else total / self._weight
-            )
+            if number in self._done:
+                self._done[number] = total / self._weight + self._done[number]
+            else:
+                self._done[number] = total / self._weight
         for number, total in self._done.items():
             parameter = self._parameters[number]
             if total.is_sparse or (parameter.grad is not None and parameter.grad.is_sparse):
                 parameter.grad = (total * scale).to(parameter)
+            elif parameter.grad is None:
+                parameter.grad = torch.empty_like(parameter).copy_(total * scale)
             else:
-                parameter.grad = (torch.empty_like(parameter) if parameter.grad is None else parameter.grad).copy_(
-                    total * scale
-                )
+                parameter.grad.copy_(total * scale)
         return self._weight
 
     @torch.no_grad()

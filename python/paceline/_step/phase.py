@@ -32,8 +32,9 @@ class OpenPhase:
         self, setup: Setup, backend: Backend, replica: Replica, cursor: Cursor, counters: CounterWatch
     ) -> None:
         self._setup, self.backend, self.replica = setup, backend, replica
-        scales = setup.loss_reduction == "sum" or (setup.has_one_exchange and setup.division.accumulation > 1)
-        scales |= setup.has_own_loop and not setup.division.keeps_iterations
+        accumulates_one_push = setup.has_one_exchange and setup.division.accumulation > 1
+        shares_micro_batches = setup.has_own_loop and not setup.division.keeps_iterations
+        scales = setup.loss_reduction == "sum" or accumulates_one_push or shares_micro_batches
         self.gradients = GradientAverager(replica.model, replica.scalers, scales)
         noise = NoiseWatch(setup, backend, replica)
         self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise)
@@ -53,7 +54,8 @@ class OpenPhase:
             self.watchers.append(self.own_counter)
         if not backend.replicates:
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
-        if setup.has_own_loop and (board := saving.board()):
+        board = saving.board() if setup.has_own_loop else None
+        if board:
             self.watchers.append(MissedSaves(backend, board))
         clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         cursor.attach(setup, backend, replica)

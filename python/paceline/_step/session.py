@@ -46,7 +46,7 @@ from paceline._state.components import Components
 from paceline._state.edits import Edits
 from paceline._state.replica import Framework, Progress, Record, Replica
 from paceline._state.schedule_end import known_end
-from paceline._state.schedules import Schedule
+from paceline._state.schedules import Schedule, Scheduler
 from paceline._state.tensors import FlatModel
 from paceline._step import telemetry
 from paceline._step.cursor import Cursor
@@ -86,7 +86,7 @@ class Session:
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
         # State of a search for hyperparameters. Other workers read it before they join a training.
-        self.search: dict[str, Any] = {}
+        self.search: dict[str, object] = {}
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
         # Models of this script's finished trainings.
@@ -173,7 +173,11 @@ class Session:
         self.setup = dataclasses.replace(self.setup, **options)
 
     def use_loader(
-        self, loader: DataLoader[Any], accumulation: int = 1, keeps_iterations: bool = True, limit: int | None = None
+        self,
+        loader: DataLoader[object],
+        accumulation: int = 1,
+        keeps_iterations: bool = True,
+        limit: int | None = None,
     ) -> None:
         """Shares the batches of a loader for which `order.can_share` holds. The loader itself does not change.
 
@@ -229,7 +233,8 @@ class Session:
 
         Returns True if the first machine's replica will replace it.
         """
-        if skips := self.settings.is_remote and not self.settings.policy and not self.has_joined:
+        skips = self.settings.is_remote and not self.settings.policy and not self.has_joined
+        if skips:
             self.configure(lacks_checkpoint=True)
         return skips
 
@@ -349,7 +354,8 @@ class Session:
         growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
         # Another script runs the hooks that have added these parameters only if the run sends it past this epoch.
         is_from_start = self.setup.starts_epochs_after_wait and not self.cursor.has_had_window
-        phase = self.setup.phase._replace(growth=growth, step=step, epoch=progress.epoch + is_from_start)
+        epoch = progress.epoch + 1 if is_from_start else progress.epoch
+        phase = self.setup.phase._replace(growth=growth, step=step, epoch=epoch)
         if is_from_start:
             self.cursor.forget_run_epoch()
         self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
@@ -383,7 +389,7 @@ class Session:
         )
 
     def _iterations_after(self, one: Iteration) -> Iterator[Iteration]:
-        """Returns the iterations that will probably follow an iteration of the open window, to the end of the epoch."""
+        """Returns the iterations that will probably follow an iteration of the open window in this epoch."""
         window = self._paused.window if self._paused and (one.updates or one.weight) else self.window
         assert window
         return self.cursor.iterations_after(window, one)
@@ -420,7 +426,9 @@ class Session:
         if self.has_joined:
             self.follow_windows()
             self.counters.on_should_step()
-        return self.step.should_step() if self.step and (self.setup.order or self.has_trained) else self.has_committed
+        if self.step and (self.setup.order or self.has_trained):
+            return self.step.should_step()
+        return self.has_committed
 
     def follow_windows(self) -> None:
         """Notes that the script has asked whether its window ends.
@@ -491,15 +499,16 @@ class Session:
         if not (may_lag or may_be_over):
             return None
         if not setup.order:
-            text = "a worker that has joined or resumed has made its first step with the scheduler's first rate"
+            text = (
+                "a worker that has joined or resumed has made its first step with the scheduler's first learning rate"
+            )
             self.backend.report(Effect.DIFFERENCE, "first_rate", text)
             return None
         for schedule in schedules:
             schedule.begin_check()
         self._pause(step)
-        return self._open(
-            self._join().new_step(dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK))
-        )
+        check = dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK)
+        return self._open(self._join().new_step(check))
 
     def _pause(self, step: Step) -> None:
         for watcher in self._watchers:
@@ -511,12 +520,8 @@ class Session:
     # ---- the end of an epoch and of the script ----
 
     def _end_loop(self, last: Step | None, or_dummy: bool) -> Window | None:
-        if (
-            last
-            and last.is_aborted
-            and last.window.step == self.progress.step
-            and not (self.cursor.is_behind or self.cursor.is_done)
-        ):
+        is_step_unfinished = last is not None and last.is_aborted and last.window.step == self.progress.step
+        if is_step_unfinished and not (self.cursor.is_behind or self.cursor.is_done):
             report_disagreement(
                 self.backend, "only some workers have left their loop, and that has ended the epoch for all"
             )
@@ -586,7 +591,7 @@ class Session:
         """Makes a framework's events and counters a part of the replica."""
         self.replica.framework = framework
 
-    def swap_schedulers(self, old: Sequence[Any], new: Sequence[Any]) -> None:
+    def swap_schedulers(self, old: Sequence[Scheduler], new: Sequence[Scheduler]) -> None:
         """A framework steps the `new` schedulers from now on, in place of the `old` ones.
 
         The two lists may overlap.
@@ -600,7 +605,7 @@ class Session:
             schedulers.append(scheduler)
             schedules.append(self._update_guard.guard_scheduler(scheduler))
 
-    def share_search(self, **values: Any) -> None:
+    def share_search(self, **values: object) -> None:
         """Tells the workers that join the next training how a search for hyperparameters stands."""
         self.search |= values
 

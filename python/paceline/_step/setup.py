@@ -30,6 +30,17 @@ from paceline._step.memory import Cutter, training_bytes
 from paceline.errors import InvalidArgument
 
 
+def _batch_size_of(loader: DataLoader[object]) -> int:
+    """Returns 0 if the loader does not make the batches, and the mean size if its sampler does not name one."""
+    if loader.batch_sampler is None:
+        return 0
+    size: int | None = getattr(loader.batch_sampler, "batch_size", loader.batch_size)
+    if size:
+        return size
+    samples = len(loader.dataset)  # type: ignore[arg-type]
+    return -(-samples // max(1, len(loader)))
+
+
 @dataclasses.dataclass(frozen=True)
 class Setup:
     """The options and the data of one worker.
@@ -55,13 +66,14 @@ class Setup:
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
     own_steps: int = 0  # First value of the loop's own count of steps. A checkpoint of the script raises it.
-    loader: DataLoader[Any] | None = None
+    loader: DataLoader[object] | None = None
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
     reader: Reader | Stream | None = None
     own_batching: Batching = Batching()
     run_batching: Batching | None = None  # The run's batches, if this machine has other data and so another length.
-    origin: Any = None  # Result of `origin.describe` before the first step.
+    # Result of `origin.describe` before the first step.
+    origin: dict[str, int] = dataclasses.field(default_factory=dict)
     # None if the script takes the optimizer's settings from each replica.
     editable_settings: SettingFacts | None = None
     # Whether the loop gets its epochs from `paceline.epochs`, so that its `origin` does not matter.
@@ -82,7 +94,7 @@ class Setup:
 
     @property
     def has_one_exchange(self) -> bool:
-        """Whether a window's gradient travels only once, however many batches it has."""
+        """Whether a window's gradient is sent only once, however many batches it has."""
         return bool(self.settings.policy)
 
     @property
@@ -97,7 +109,7 @@ class Setup:
 
     @property
     def shares_whole_batches(self) -> bool:
-        """Whether the least part is one batch.
+        """Whether the smallest part is one batch.
 
         Lockstep still divides a step that accumulates several, but a policy does not.
         """
@@ -144,7 +156,7 @@ class Setup:
         return self.order.any_batch(epoch) if self.order else None
 
     def with_loader(
-        self, loader: DataLoader[Any], accumulation: int, keeps_iterations: bool, limit: int | None
+        self, loader: DataLoader[object], accumulation: int, keeps_iterations: bool, limit: int | None
     ) -> Setup:
         if loader.num_workers:
             # Audits start processes of their own. Under forkserver, each one would spend seconds on importing PyTorch.
@@ -153,11 +165,7 @@ class Setup:
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
             return setup._with_batching(Batching(stream.batch_size, accumulation, limit or ENDLESS), keeps_iterations)
-        size = 0
-        if loader.batch_sampler is not None:
-            size = getattr(loader.batch_sampler, "batch_size", loader.batch_size) or -(
-                -len(loader.dataset) // max(1, len(loader))
-            )  # type: ignore[arg-type]
+        size = _batch_size_of(loader)
         length = min(len(loader), limit or len(loader))
         setup = self._with_batching(Batching(size, accumulation, length), keeps_iterations)
         if setup.run_batching:
@@ -176,19 +184,23 @@ class Setup:
 
         It never cuts the partitions of a code, because all workers must compute them alike.
         """
+        division = dataclasses.replace(self.division, min_samples=self._min_part(model, optimizers))
+        return dataclasses.replace(self, division=division, can_cut=self._allows_cuts(optimizers))
+
+    def _min_part(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> int:
+        """Returns the samples of the smallest part that a worker may get."""
         whole = max(1, self.division.batch_size)
+        if self.shares_whole_batches:
+            return whole
         is_audited = bool(self.order and optimizers) and not self.settings.policy
-        least = whole if self.shares_whole_batches else min(batch_norm.first_min_samples(model, is_audited), whole)
-        division = dataclasses.replace(self.division, min_samples=least)
-        is_simple = len(optimizers) == 1 and not updates.needs_closure(optimizers[0])
-        can_cut = (
-            is_simple
-            and self.order is not None
-            and division.batch_size > 0
-            and not self.settings.code
-            and not self.shares_whole_batches
-        )
-        return dataclasses.replace(self, division=division, can_cut=can_cut)
+        return min(batch_norm.first_min_samples(model, is_audited), whole)
+
+    def _allows_cuts(self, optimizers: Sequence[Optimizer]) -> bool:
+        if len(optimizers) != 1 or updates.needs_closure(optimizers[0]):
+            return False
+        if self.order is None or self.division.batch_size <= 0:  # Only a shared loader can read a part of a batch.
+            return False
+        return not (self.settings.code or self.shares_whole_batches)
 
     def compare_with_first_script(self) -> str:
         """Returns the warning of `origin.compare`. Raises InvalidArgument if the two scripts cannot train together.
@@ -207,37 +219,48 @@ class Setup:
         # Only the main loop ends the run.
         if self.settings.policy and not (self.settings.is_resumed and self.settings.is_main_now):
             return ""
-        return origin.compare(
-            self.origin, run.origin, bool(self.order) and not self.lacks_checkpoint, self.settings.is_resumed
-        )
+        counts_epochs = bool(self.order) and not self.lacks_checkpoint
+        return origin.compare(self.origin, run.origin, counts_epochs, self.settings.is_resumed)
 
     def enrollment(self, profile: dict[str, Any], replica: Replica) -> Enrollment:
+        """Describes the script's steps to the run."""
         division = self.division
         is_even = self.order is None or self.order.has_even_windows(division.accumulation)
+        samples = division.batch_size * division.accumulation if is_even else 0
+        # Unlike lockstep, a policy does not divide a step between its batches.
+        keeps_steps_whole = self.keeps_batches_whole and self.settings.policy
+        min_part = division.units if keeps_steps_whole else division.min_samples
+        batching = self.run_batching or self._batching()
+        epoch_steps = 0 if self.stream else self.epoch_steps
+        last_step = max(0, self.last_step - replica.progress.run_start) if self.last_step else 0
+        reads_ahead = -(-self.reader.depth // division.accumulation) if self.reader else 0
         return Enrollment(
             units=division.units,
-            least=division.units if self.keeps_batches_whole and self.settings.policy else division.min_samples,
+            least=min_part,
             grain=self.grain,
             capacity=self._capacity(),
             can_accumulate=self.can_cut,
             checked_batch=self.checked_batch,
-            auditing=Auditing(
-                is_possible=bool(self.order and replica.optimizers),
-                can_add_dry_runs=not self.has_own_loop,
-                may_count=self.has_own_loop and self.depends_on_iteration_count,
-                cuts_batches=0 < self.cutter.limit < division.batch_size,
-                has_private_samples=any(fact["name"].startswith(UNSEEDED) for fact in profile["facts"]),
-            ),
-            batching=(self.run_batching or self._batching()).to_json() | {"training": self.phase.training},
+            auditing=self._auditing(replica, [fact["name"] for fact in profile["facts"]]),
+            batching=batching.to_json() | {"training": self.phase.training},
             phase=self.phase,
-            epoch_steps=0 if self.stream else self.epoch_steps,
-            last_step=max(0, self.last_step - replica.progress.run_start) if self.last_step else 0,
-            samples=division.batch_size * division.accumulation if is_even else 0,
+            epoch_steps=epoch_steps,
+            last_step=last_step,
+            samples=samples,
             must_split=self.split_batches is True,
             profile=profile,
             weight_bytes=sum(parameter.nbytes for parameter in replica.model.parameters if parameter.is_cpu),
             training_bytes=training_bytes(replica.model, replica.optimizers),
-            reads_ahead=-(-self.reader.depth // division.accumulation) if self.reader else 0,
+            reads_ahead=reads_ahead,
+        )
+
+    def _auditing(self, replica: Replica, fact_names: Sequence[str]) -> Auditing:
+        return Auditing(
+            is_possible=bool(self.order and replica.optimizers),
+            can_add_dry_runs=not self.has_own_loop,
+            may_count=self.has_own_loop and self.depends_on_iteration_count,
+            cuts_batches=0 < self.cutter.limit < self.division.batch_size,
+            has_private_samples=any(name.startswith(UNSEEDED) for name in fact_names),
         )
 
     @property
@@ -264,14 +287,13 @@ class Setup:
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
         division, cutter = self.division, self.cutter
-        if not cutter.limit or not division.batch_size or (self.can_cut and not cutter.accumulation):
+        if not cutter.limit or not division.batch_size:
             return division.units
-        if (
-            self.order
-            and not self.can_cut
-            and cutter.limit < division.batch_size
-            and (self.settings.policy or self.shares_whole_batches)
-        ):
+        if self.can_cut and not cutter.accumulation:  # The adapter accumulates any number of iterations.
+            return division.units
+        may_get_whole_batch = self.settings.policy or self.shares_whole_batches
+        batch_cannot_fit = cutter.limit < division.batch_size and not self.can_cut
+        if self.order and may_get_whole_batch and batch_cannot_fit:
             raise InvalidArgument(
                 f"this machine takes {cutter.limit} samples at once, and a batch has {division.batch_size}. "
                 "Several iterations need one optimizer without a closure, batches that may be divided, "

@@ -13,8 +13,8 @@ from paceline._base.backend import Assignment, Backend, Certainty, Effect, Vote
 class SeedVote:
     """Chooses one count of foreign seeds for all workers.
 
-    The main worker's count is right, because that worker validates as the script does alone. If it is lost or sits
-    out, the vote takes the first of these that exists: the result of an aborted try of this step, the other workers'
+    The main worker's count is right, because that worker validates as the script does alone. If it is lost or idle,
+    the vote takes the first of these that exists: the result of an aborted try of this step, the other workers'
     count, the last epoch's count.
     """
 
@@ -31,7 +31,7 @@ class SeedVote:
         self._has_voted = False
 
     def end_epoch(self, agreed: int, shuffles: bool) -> None:
-        """A main worker that has sat out learns only from the replica which number the others have taken."""
+        """A main worker that has been idle learns only from the replica which number the others have taken."""
         if shuffles and not self._has_voted and self._known not in (None, agreed):
             self._report_guess()
 
@@ -41,7 +41,7 @@ class SeedVote:
         vote = self._cast(last)
         if exchange := assignment.exchange:
             exchange.vote(vote)
-            exchange.ready(0, 0.0)  # Without weight no vector travels.
+            exchange.ready(0, 0.0)  # Without weight no vector is sent.
             if exchange.await_mean() is None:
                 return None
             vote = exchange.tally().result

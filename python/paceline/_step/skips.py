@@ -28,7 +28,8 @@ class SkipVote:
         self._earlier = 0  # Hash of the earlier iterations that were skipped.
 
     def begin_iteration(self, backward_passes: int) -> None:
-        self._earlier = (2 * self._earlier + self.skips(backward_passes)) % 61
+        bit = 1 if self.skips(backward_passes) else 0
+        self._earlier = (2 * self._earlier + bit) % 61
         self._before = backward_passes
 
     def skips(self, backward_passes: int) -> bool:

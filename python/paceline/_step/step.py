@@ -28,7 +28,7 @@ from paceline._step.skips import SkipVote
 from paceline._step.window import Kind, Start, Window
 from paceline.errors import InvalidArgument
 
-_SAMPLE_EVERY = 16  # Exact steps between two drift checks.
+_SAMPLE_EVERY = 16  # Synchronous steps between two drift checks.
 # Updates before the run concludes that a script accumulates gradients. Earlier steps may lack an update because of bad
 # gradients.
 _SETTLED_AFTER = 8
@@ -52,7 +52,8 @@ class Step:
         self.has_updated = False  # Whether the script has called an optimizer in this window.
         # Whether it has called an optimizer or a scaler in this iteration, even if the call was held.
         self.has_stepped = False
-        self.has_skipped = False  # Whether the script has left out a backward pass in the exact step that has ended.
+        # Whether the script has left out a backward pass in the synchronous step that has ended.
+        self.has_skipped = False
         self.has_diverged = False  # Whether this replica lacks a change that the others have made in the step.
         # Whether another worker's GradScaler has left out the present call of an optimizer.
         self.is_call_dropped = False
@@ -126,17 +127,16 @@ class Step:
     def begin_window(self) -> None:
         window = self.window
         self.has_updated, self._iteration = False, None
-        screen = window.assignment.screen if window.assignment and self._has_gradient else None
+        screen = on_gradient = None
+        if window.assignment and self._has_gradient:
+            screen, on_gradient = window.assignment.screen, window.assignment.on_gradient
         self._gradients.begin(self._exchange, window.start is Start.VOID, screen, window.assignment)
         self._gradients.is_audit_only = window.traits.measures
-        self._gradients.on_gradient = (
-            window.assignment.on_gradient if window.assignment and self._has_gradient else None
-        )
+        self._gradients.on_gradient = on_gradient
         if self._exchange:
             lacks_update = self._replica.progress.open_steps > 0
-            self._gradients.vote = self._vote = SkipVote(
-                self._backend, lacks_update, window.counts and not self._is_pinned
-            )
+            can_repeat = window.counts and not self._is_pinned
+            self._gradients.vote = self._vote = SkipVote(self._backend, lacks_update, can_repeat)
         if not self._has_gradient:
             self._roll_back = self._replica.model.set_aside()
         self.keep_changes()
@@ -176,20 +176,31 @@ class Step:
             seed_all(one.seed)
 
     def _begin_cut_iteration(self, one: Iteration) -> None:
-        setup, replica = self._setup, self._replica
-        gradients, accumulation, count = self._gradients, setup.cutter.accumulation, len(self.window.iterations)
-        if one is self.window.iterations[0] or gradients.accumulator is None:
-            gradients.accumulator, self._held_updates = Accumulator(replica.model.parameters, gradients.loss_scale), 0
+        gradients, iterations = self._gradients, self.window.iterations
+        if one is iterations[0] or gradients.accumulator is None:
+            gradients.accumulator = Accumulator(self._replica.model.parameters, gradients.loss_scale)
+            self._held_updates = 0
         gradients.accumulator.begin(one)
-        if one.updates and count > accumulation:
-            has_few_updates = self._held_updates < count // accumulation - 1
-            is_missing = has_few_updates and gradients.backward_passes >= count - 1 and not replica.scales_loss
-            if is_missing or replica.progress.period > 1 or (self._held_updates and not gradients.backward_passes):
-                raise InvalidArgument(
-                    "this worker computes its part in several iterations, "
-                    "which needs backward() and optimizer.step() in each step",
-                    f"{advice.accumulation()} if the script accumulates gradients",
-                )
+        has_added_iterations = len(iterations) > self._setup.cutter.accumulation
+        if one.updates and has_added_iterations and not self._has_followed_cuts():
+            raise InvalidArgument(
+                "this worker computes its part in several iterations, "
+                "which needs backward() and optimizer.step() in each step",
+                f"{advice.accumulation()} if the script accumulates gradients",
+            )
+
+    def _has_followed_cuts(self) -> bool:
+        """Says whether the script has called `backward()` and its optimizer in the cut iterations before the last."""
+        count, backward_passes = len(self.window.iterations), self._gradients.backward_passes
+        has_few_updates = self._held_updates < count // self._setup.cutter.accumulation - 1
+        has_all_passes = backward_passes >= count - 1
+        # A GradScaler may have left out the missing calls of the optimizer.
+        if has_few_updates and has_all_passes and not self._replica.scales_loss:
+            return False
+        if self._replica.progress.period > 1:  # The script accumulates gradients across steps.
+            return False
+        has_stepped_without_backward = self._held_updates > 0 and backward_passes == 0
+        return not has_stepped_without_backward
 
     def _note_slicing(self, is_sliced: bool) -> None:
         rule, progress = self.window.rule, self._replica.progress
@@ -211,9 +222,14 @@ class Step:
         If the answer is False, the script skips `optimizer.step()`. So this method does the bookkeeping of that held
         call.
         """
-        if not self.may_commit and not self.has_stepped and (self.ends_window or not self.allows_update):
+        is_held = not self.may_commit
+        # An iteration that only accumulates has no call of the optimizer to make up for.
+        would_call_optimizer = self.ends_window or not self.allows_update
+        if is_held and would_call_optimizer and not self.has_stepped:
             self.count_update(self.allows_update)
-        return self.ends_window and (self.may_commit or self.window.traits.imitates)
+        if not self.ends_window:
+            return False
+        return self.may_commit or self.window.traits.imitates
 
     def may_update(self, optimizer: Optimizer) -> bool:
         """Completes the gradients, and says whether the optimizer applies them."""
@@ -301,13 +317,18 @@ class Step:
     def count_update(self, was_allowed: bool) -> None:
         progress, counts = self._replica.progress, was_allowed and self.counts
         self.has_stepped = True
-        self._held_updates += not was_allowed
-        if not (counts and self.has_updated):
-            progress.updates += counts
+        if not was_allowed:
+            self._held_updates += 1
+        is_further_optimizer = counts and self.has_updated  # The optimizers of one step make one update together.
+        if not is_further_optimizer:
+            if counts:
+                progress.updates += 1
             for schedule in self._replica.schedules:
                 schedule.note_update(counts)
-        progress.calls += counts
-        self.has_updated |= was_allowed or not self.window.traits.assigned
+        if counts:
+            progress.calls += 1
+        if was_allowed or not self.window.traits.assigned:
+            self.has_updated = True
 
     def count_scaler_update(self) -> None:
         # After an overflow the scaler does not call the optimizer.
@@ -339,16 +360,19 @@ class Step:
 
     def _move_position(self, is_void: bool) -> None:
         progress, order = self._replica.progress, self._setup.order
-        # A scaler has dropped the gradients.
-        is_closed = self.has_updated or (self.has_stepped and self._backend.replicates)
+        is_dropped_by_scaler = self.has_stepped and self._backend.replicates
+        is_closed = self.has_updated or is_dropped_by_scaler
         progress.count_step(self.window.step, is_closed, self._gradients.backward_passes > 0, self._setup.epoch_steps)
-        if self._exchange and progress.period > 1 and progress.updates >= _SETTLED_AFTER:
+        accumulates = progress.period > 1 and progress.updates >= _SETTLED_AFTER
+        if self._exchange and accumulates:
             text = (
                 f"the script accumulates gradients, so no step can be repeated. To allow that, {advice.accumulation()}"
             )
             self._backend.report(Effect.WAITS, "accumulation", text)
-        if order and self.window.index == 0:  # In a void step, some workers may lack the result of the `SeedVote`.
-            progress.foreign_seeds = order.foreign_seeds = 0 if is_void else order.foreign_seeds
+        if order and self.window.index == 0:
+            if is_void:  # Some workers may lack the result of the `SeedVote`.
+                order.foreign_seeds = 0
+            progress.foreign_seeds = order.foreign_seeds
 
     def _tell_run(self) -> None:
         replica, index = self._replica, self.window.index

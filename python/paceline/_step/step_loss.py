@@ -9,7 +9,7 @@ from typing import NamedTuple, SupportsFloat
 
 
 class Term(NamedTuple):
-    """The loss of one backward pass. Its numbers may still be on their way from a device."""
+    """The loss of one backward pass. Its values may still be on their way from a device."""
 
     loss: SupportsFloat
     scale: SupportsFloat = 1.0  # Factor of a GradScaler.
@@ -39,7 +39,8 @@ class StepLoss:
     def end_pass(self, factor: float, weight: float) -> None:
         """A lack of memory may cut a batch into several passes, which count by their weights."""
         self.passes += 1
-        self.is_known &= self.running is not None
+        if self.running is None:
+            self.is_known = False
         if self.running and weight:
             self._cuts.append((self.running._replace(factor=factor), weight))
         self.running = None

@@ -38,13 +38,13 @@ _INTERVAL = 1.0  # Seconds between two reads from a GPU.
 Values = list[tuple[bytes, SupportsFloat]]
 
 
-def checked(metrics: Mapping[str, Any]) -> Values:
+def checked(metrics: Mapping[str, object]) -> Values:
     """Returns the names and a copy of the values. It does not wait for a GPU.
 
     Raises
     ------
     InvalidArgument
-        A name is no short text, or a value is no single real number.
+        A name is not a short string, or a value is not a real scalar.
     """
     if not isinstance(metrics, Mapping):
         raise InvalidArgument(
@@ -53,7 +53,7 @@ def checked(metrics: Mapping[str, Any]) -> Values:
     return [(_name(name), _value(name, value)) for name, value in metrics.items()]
 
 
-def usable(metrics: Mapping[str, Any]) -> Values:
+def usable(metrics: Mapping[str, object]) -> Values:
     """Does what `checked` does, but leaves out what that would refuse."""
     values: Values = []
     for name, value in metrics.items():
@@ -143,7 +143,7 @@ class Recorder:
         self._describe()
 
     def successor(self) -> Recorder:
-        """Returns the recorder for the next training. The page counts steps on."""
+        """Returns the recorder for the next training. The dashboard keeps counting steps."""
         self.finish()
         following = Recorder(self._session)
         following._sender, following._offset = self._sender, self._offset + self._session.progress.updates
@@ -217,8 +217,9 @@ class Recorder:
 
     def finish(self) -> None:
         """The script has ended, perhaps inside a step."""
-        step = self._session.step
-        self._close(self._session.progress.updates + (step is None or not step.has_updated))
+        step, updates = self._session.step, self._session.progress.updates
+        has_updated = step is not None and step.has_updated
+        self._close(updates if has_updated else updates + 1)
         with contextlib.suppress(RuntimeError):  # A GPU that has failed gives no values.
             self.flush()
 
@@ -298,7 +299,9 @@ class Recorder:
         if progress.epoch >= self._last_epoch:
             return self._scheduled_steps(), steps // period
         is_uncounted = session.step is not None and session.step.counts and session.step.has_updated
-        left = progress.epoch_start + (self._last_epoch - progress.epoch) * steps - progress.step - is_uncounted
+        left = progress.epoch_start + (self._last_epoch - progress.epoch) * steps - progress.step
+        if is_uncounted:
+            left -= 1
         return progress.updates + max(0, -(-left // period)), steps // period
 
     def _scheduled_steps(self) -> int:
@@ -318,7 +321,7 @@ def _device(device: torch.device) -> tuple[str, int, int]:
     """
     if device.type == "cpu":
         threads = torch.get_num_threads()
-        return f"CPU, {threads} thread{'s' * (threads != 1)}", 0, 0
+        return "CPU, 1 thread" if threads == 1 else f"CPU, {threads} threads", 0, 0
     with contextlib.suppress(AttributeError, RuntimeError):
         module = getattr(torch, device.type)
         properties = module.get_device_properties(device)

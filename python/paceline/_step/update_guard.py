@@ -62,7 +62,7 @@ class UpdateGuard:
     def guard_scheduler(self, scheduler: Scheduler) -> Schedule:
         session = self._session
 
-        def around(arguments: list[Any]) -> contextlib.AbstractContextManager[None]:
+        def around(arguments: list[object]) -> contextlib.AbstractContextManager[None]:
             session.scheduler_watch.on_step(scheduler, arguments)
             return session.counters.scheduling(bool(arguments))
 
@@ -73,40 +73,47 @@ class UpdateGuard:
 
         A held call keeps the loss scale, but still clears the scaler's record of unscaled optimizers.
         """
-        inner = type(scaler).update
+        original: Callable[..., None] = type(scaler).update
 
-        def update(own: torch.amp.GradScaler, *args: Any, **kwargs: Any) -> None:
+        def update(own: torch.amp.GradScaler, *args: object, **kwargs: object) -> None:
             before = None if self._may_update_scale() else own.state_dict()
-            inner(own, *args, **kwargs)
+            original(own, *args, **kwargs)
             if before:
                 own.load_state_dict(before)
 
         _patches.OPTIMIZER.override(scaler, "update", update)
 
     def _step(
-        self, optimizer: Optimizer, reads_loss: bool, inner: Callable[..., Any], /, *args: Any, **kwargs: Any
-    ) -> Any:
+        self,
+        optimizer: Optimizer,
+        reads_loss: bool,
+        original: Callable[..., object],
+        /,
+        *args: object,
+        **kwargs: object,
+    ) -> object:
         """Stands in for the `step` of any optimizer. A step that is left out still runs its closure once.
 
         An optimizer that cannot do without a closure decides by its loss, as LBFGS does. So it gets the loss of the
         whole batch.
         """
         session = self._session
-        closure = args[0] if args and callable(args[0]) else kwargs.get("closure")
-        result: Any = None
+        closure: Any = args[0] if args and callable(args[0]) else kwargs.get("closure")
+        result: object = None
         # Learning rates to restore, so that the script never sees a scaled one.
-        rates: list[tuple[dict[str, Any], Any]] = []
+        rates: list[tuple[dict[str, object], float | torch.Tensor]] = []
 
         def begin_update() -> bool:
             if not self._may_update(optimizer):
                 return False
-            if session.step and (factor := session.step.rate_factor(optimizer)) != 1:
+            factor = session.step.rate_factor(optimizer) if session.step else 1.0
+            if factor != 1:
                 for group in optimizer.param_groups:
                     rates.append((group, group["lr"]))
                     group["lr"] = group["lr"] * factor
             return True
 
-        def checked_closure() -> Any:
+        def checked_closure() -> object:
             nonlocal result
             assert closure
             result = closure()
@@ -123,13 +130,11 @@ class UpdateGuard:
                 with torch.enable_grad():
                     result = closure() if closure else None
             elif closure is None:
-                result = inner(*args, **kwargs) if begin_update() else None
+                result = original(*args, **kwargs) if begin_update() else None
+            elif args:
+                result = original(checked_closure, *args[1:], **kwargs)
             else:
-                result = (
-                    inner(checked_closure, *args[1:], **kwargs)
-                    if args
-                    else inner(**kwargs | {"closure": checked_closure})
-                )
+                result = original(**kwargs | {"closure": checked_closure})
         except _NoUpdate:
             pass
         finally:
@@ -153,7 +158,8 @@ class UpdateGuard:
         return self._session.step is None or self._session.step.may_update(optimizer)
 
     def _announce_update(self) -> None:
-        if (phase := self._session.phase) and (step := self._session.step):
+        phase, step = self._session.phase, self._session.step
+        if phase and step:
             for watcher in phase.watchers:
                 watcher.before_update(step)
 
@@ -181,17 +187,16 @@ class UpdateGuard:
                 phase.replica.mark_trained()
         elif (phase or session.setup.order) and not session.cursor.is_behind:
             warn_of_step_outside_loop()
-            if (
-                phase
-                and session.setup.order
-                and any(parameter.grad is not None for parameter in phase.replica.model.parameters)
-            ):
+            if not phase or not session.setup.order:
+                return
+            if any(parameter.grad is not None for parameter in phase.replica.model.parameters):
                 text = "the script has stepped outside its loop over the loader. If a prefetcher reads ahead, "
                 text += advice.choose("give it to paceline.prepare()", "leave it out")
                 phase.backend.report(Effect.DIFFERENCE, "outside_loop", text)
 
     def _may_update_scale(self) -> bool:
-        if (step := self._session.step) and step.has_trained:
+        step = self._session.step
+        if step and step.has_trained:
             step.count_scaler_update()
             return step.may_commit
         return self._session.has_committed  # The optimizer has ended the window that the call belongs to.
@@ -213,6 +218,5 @@ def warn_of_step_outside_loop() -> None:
         "paceline: optimizer.step() was called outside the loop over the prepared loader, "
         "so the workers do not share this training. "
         "Instead of itertools.cycle(loader), which stores the batches, write `while True: yield from loader`. "
-        "Instead of "
-        "skipping batches with another loader, use `paceline run --resume latest`"
+        "Instead of skipping batches with another loader, use `paceline run --resume latest`"
     )

@@ -16,8 +16,8 @@ def local_rate_factor(optimizer: Optimizer, share: float) -> float:
     mean of the two corrections. docs/explanation/local-steps.md has the measurements.
     """
     is_adam = isinstance(optimizer, (torch.optim.Adam, torch.optim.AdamW))
-    is_adam |= getattr(optimizer, "optimizer_name", None) == "adam"  # All kinds of Adam and AdamW in bitsandbytes.
-    return min(2.0, share**-0.25) if is_adam else 1.0
+    is_quantized_adam = getattr(optimizer, "optimizer_name", None) == "adam"  # Adam and AdamW in bitsandbytes.
+    return min(2.0, share**-0.25) if is_adam or is_quantized_adam else 1.0
 
 
 def needs_closure(optimizer: Optimizer) -> bool:

@@ -35,7 +35,7 @@ class Traits(NamedTuple):
 
     assigned: bool  # It has an `assignment`, and takes part in the exchange if its step has one.
     trains: bool  # Its samples go into the model.
-    commits: bool  # It ends its step, and the optimizer may update. Any other window rolls back.
+    commits: bool  # It ends its step, and the optimizer may update. All other windows roll back.
     counts: bool  # Its commit moves the step count and the schedulers.
     measures: bool  # It has a `task`, and sends the run a projection or a time.
     imitates: bool  # `should_step()` says yes, although the update is held.
@@ -130,16 +130,16 @@ class Window:
         A dummy or an extra window stands for a full step.
         """
         count = self.audited_batches or setup.division.accumulation
-        # A push belongs to one step, which may be short.
-        if (own := self.assignment) and own.is_extra and own.push and setup.order:
-            return min(
-                count, setup.epoch_batches - (self.index - own.step + own.parts[0].step) % setup.epoch_steps * count
-            )
-        return (
-            count
-            if self.assignment is None or self.assignment.is_extra
-            else min(count, setup.epoch_batches - self.index * count)
-        )
+        assignment = self.assignment
+        if assignment is None:
+            return count
+        if not assignment.is_extra:
+            index = self.index
+        elif assignment.push and setup.order:  # A push belongs to the step of its part, which may be short.
+            index = (self.index - assignment.step + assignment.parts[0].step) % setup.epoch_steps
+        else:
+            return count
+        return min(count, setup.epoch_batches - index * count)
 
     def is_last(self, setup: Setup) -> bool:
         """Says whether its step ends an epoch or the training."""

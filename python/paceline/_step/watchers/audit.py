@@ -10,7 +10,7 @@ import contextlib
 import math
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 import numpy
 import torch
@@ -33,6 +33,9 @@ from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.projection import project
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
+
+if TYPE_CHECKING:
+    from torch.autograd.graph import Node
 
 _MAX_ENTRIES = 16  # The limit of `protocol::Projection`.
 _BUFFER_SHARE = 0.01  # Share of a buffer that is added to its change, because a tiny change is mostly rounding.
@@ -59,7 +62,7 @@ class _Reading:
         self.is_updating = False
         self._note_types(weight.dtype for module in model.modules for weight in module.parameters())
 
-    def before_backward(self, roots: Sequence[Any]) -> None:
+    def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._earlier is None:
             self._earlier = self._project_gradients()
             self._note_types(dtype for node in _compat.graph_nodes(roots) for dtype in _compat.result_types(node))
@@ -82,12 +85,12 @@ class _Reading:
             self.stash.swap_out()
             self.stash.is_updating = True
 
-    def on_forward(self, layer: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
+    def on_forward(self, layer: torch.nn.Module, inputs: tuple[object, ...]) -> None:
         self.is_updating = False  # The optimizer calls its closure.
         devices = {weight.device.type for weight in layer.parameters(recurse=False) if not weight.is_meta}
         self._note_types(map(torch.get_autocast_dtype, filter(torch.is_autocast_enabled, devices)))
 
-    def note_shapes(self, _: torch.nn.Module, inputs: tuple[Any, ...]) -> None:
+    def note_shapes(self, _: torch.nn.Module, inputs: tuple[object, ...]) -> None:
         sizes = [value.numel() for value in inputs if isinstance(value, torch.Tensor)]
         self.result.shapes = hash((self.result.shapes, *sizes)) % 2**63
 
@@ -149,13 +152,13 @@ class Auditor(Watcher):
             self._reader.end_epoch()
         self._audit, self._stash, self._reader = 0, None, None
 
-    def read(self, one: Iteration) -> Any:
+    def read(self, one: Iteration) -> object:
         batch = self._read_alike(one)
         if self._stash:
             self._stash.follow(batch)
         return batch
 
-    def _read_alike(self, one: Iteration) -> Any:
+    def _read_alike(self, one: Iteration) -> object:
         """Gives a sample the same augmentation in each reading."""
         with Generators().preserved():
             if stream := self._setup.stream:
@@ -197,7 +200,7 @@ class Auditor(Watcher):
                     rounding.Dither(window.task.dither, lambda: stash is not None and not stash.is_in_model)
                 )
 
-    def before_backward(self, roots: Sequence[Any]) -> None:
+    def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._reading:
             self._reading.before_backward(roots)
 
@@ -280,15 +283,26 @@ class Auditor(Watcher):
             """A real update and an evaluation get real random numbers."""
             return reading.is_updating or not (torch.is_grad_enabled() or all(model.training for model in trained))
 
-        def batch_norm(usual: Callable[..., Any], inputs: torch.Tensor, weight: Any, bias: Any, *args: Any) -> Any:
-            _, _, is_training, _, epsilon, _ = args
+        def batch_norm(
+            original: Callable[..., torch.Tensor],
+            inputs: torch.Tensor,
+            weight: torch.Tensor | None,
+            bias: torch.Tensor | None,
+            running_mean: torch.Tensor | None,
+            running_var: torch.Tensor | None,
+            is_training: bool,
+            momentum: float,
+            epsilon: float,
+            uses_cudnn: bool,
+        ) -> torch.Tensor:
             if is_training and len(inputs) > 1:  # Weight standardisation has a batch of one.
                 self._noise.note_batch_norm(inputs, one)
                 # Each sample's own statistics keep the scale of the activations.
-                return torch.group_norm(inputs.to(inputs if weight is None else weight), 1, weight, bias, epsilon).to(
-                    inputs
-                )
-            return usual(inputs, weight, bias, *args)
+                values = inputs.to(inputs if weight is None else weight)
+                return torch.group_norm(values, 1, weight, bias, epsilon).to(inputs)
+            return original(
+                inputs, weight, bias, running_mean, running_var, is_training, momentum, epsilon, uses_cudnn
+            )
 
         with contextlib.ExitStack() as stack:
             stack.callback(_patches.BATCH_NORM.wrap(torch, "batch_norm", batch_norm))
@@ -316,15 +330,14 @@ def keeping_counters(owners: Iterable[object]) -> Iterator[None]:
     yield
     for owner, attributes in before:
         for name in vars(owner):
-            if type(value := attributes[name] if name in attributes else getattr(type(owner), name, None)) in (
-                int,
-                float,
-            ):
+            value = attributes[name] if name in attributes else getattr(type(owner), name, None)
+            if type(value) in (int, float):
                 vars(owner)[name] = value
 
 
 def _change(old: torch.Tensor, new: torch.Tensor) -> torch.Tensor:
-    change = new.float() - old.float() * (1 - _BUFFER_SHARE * old.is_floating_point())
+    share = _BUFFER_SHARE if old.is_floating_point() else 0.0
+    change = new.float() - old.float() * (1 - share)
     return change.nan_to_num(0, 0, 0) * (new != old).any()
 
 

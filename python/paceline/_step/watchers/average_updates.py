@@ -62,7 +62,7 @@ class _Updates:
         step = self._open_step()
         if step is None:
             update(*args, **kwargs)
-        elif step.window.counts:  # Any other window belongs to a step that has its update already, or to none.
+        elif step.window.counts:  # Other windows belong to a step that has its update already, or to none.
             update(*args, **kwargs)
             self._repeat, self._is_updated = functools.partial(update, *args, **kwargs), True
 
@@ -95,12 +95,10 @@ class AverageUpdates(Watcher):
 
     def end_loop(self) -> None:
         self._catch_up()
-        follows_all = sum(not updates.has_gaps for updates in self._followed) == len(self._averages.registered)
-        if (
-            self._has_missed_steps
-            and self._setup.settings.is_main_now
-            and (self._averages.has_unregistered or not follows_all)
-        ):
+        if not (self._has_missed_steps and self._setup.settings.is_main_now):
+            return
+        gapless = [updates for updates in self._followed if not updates.has_gaps]
+        if self._averages.has_unregistered or len(gapless) != len(self._averages.registered):
             text = (
                 "averaged weights that the loop updates see only the steps of the main worker, "
                 "so they lag more than alone"
@@ -119,6 +117,7 @@ class AverageUpdates(Watcher):
 
     def _catch_up(self) -> None:
         missed, self._averages.missed_steps = self._averages.missed_steps, 0
-        self._has_missed_steps |= missed > 0
+        if missed > 0:
+            self._has_missed_steps = True
         for updates in self._followed:
             updates.catch_up(missed)

@@ -47,13 +47,14 @@ def _fix() -> str:
 class CounterWatch(Watcher):
     """Reports how shifts affect the run's verdict.
 
-    - If a worker trains after a shift, the result is unchecked, unless the script has declared `depends_on_iteration_count=False`.
-      A later audit can clear the worker, unless it is the main worker (see `skipped_steps.h`).
+    - If a worker trains after a shift, the result is unchecked, unless the script has declared
+      `depends_on_iteration_count=False`. A later audit can clear the worker, unless it is the main worker (see
+      `skipped_steps.h`).
     - If the script seems to keep a counter, or has a `Dependency`, the run waits for late workers to avoid shifts.
     - If a script has a `Dependency` and one of its shifts happens anyway, the result differs.
     - If a script has `PrivateState` and a shift happens, the result is unchecked.
     - If a script leaves its loop in an aborted step, the result differs.
-    - If the main script leaves its loop after it sat out the epoch, the result is unchecked.
+    - If the main script leaves its loop after it was idle for the epoch, the result is unchecked.
 
     These findings take effect at no agreed step, because the workers may notice them at different times.
     """
@@ -180,18 +181,15 @@ class CounterWatch(Watcher):
             self._report_counted_micro_batches()
 
     def _leave_dummy_window(self) -> None:
-        """The script has sat out an epoch, and now leaves its loop.
+        """The script has been idle for an epoch, and now leaves its loop.
 
         If the others have not left theirs, the decision may be late.
         """
         setup, progress = self._setup, self._replica.progress
-        if (
-            setup.has_own_loop
-            and setup.settings.is_main_now
-            and progress.step - progress.epoch_start == setup.epoch_steps
-        ):
+        is_epoch_complete = progress.step - progress.epoch_start == setup.epoch_steps
+        if setup.has_own_loop and setup.settings.is_main_now and is_epoch_complete:
             text = (
-                "the main script has left its loop after it sat out the epoch, so alone it may stop earlier. "
+                "the main script has left its loop after it was idle for the epoch, so alone it may stop earlier. "
                 "Stop on all workers"
             )
             self._report(Effect.UNCHECKED, "late_stop", text)
@@ -205,12 +203,8 @@ class CounterWatch(Watcher):
         deviation = self._shifts.deviation
         if first := deviation.first:
             has_only_resumed = not (deviation.skipped or deviation.extra)
-            if (
-                self._setup.settings.is_main_now
-                or first is Shift.MICRO_BATCHES
-                or deviation.keeps_growing
-                or has_only_resumed
-            ):
+            no_audit_can_clear = first is Shift.MICRO_BATCHES or deviation.keeps_growing or has_only_resumed
+            if self._setup.settings.is_main_now or no_audit_can_clear:
                 self._report_shifted_count(first)
             else:
                 self._report(Effect.UNCHECKED, "skipped_steps", str(deviation))
@@ -232,8 +226,8 @@ class CounterWatch(Watcher):
             self._report(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
 
     def _note_position(self, step: int) -> None:
-        sits_out = self._shifts.move_to(step)
-        if sits_out and self._setup.has_own_loop and self._setup.settings.is_main_now:
+        was_idle = self._shifts.move_to(step)
+        if was_idle and self._setup.has_own_loop and self._setup.settings.is_main_now:
             self._note_contribution()  # Its count decides what the script saves, and when it stops.
 
     def _read_settings(self) -> list[object]:
@@ -276,11 +270,17 @@ class SkipWatch(Watcher):
         self._has_lost_batch = False  # Whether all workers have skipped their parts of a batch.
 
     def after_window(self, step: Step) -> None:
-        if step.window.assignment is None:
+        window = step.window
+        if window.assignment is None:
             return
-        self._skips_by_size |= step.window.kind is Kind.WHOLE_REPEAT and self._skipped_part and not step.has_skipped
-        self._skipped_part = step.has_skipped and step.window.kind is not Kind.WHOLE_REPEAT and step.window.trains
-        self._has_lost_batch |= self._skipped_part and not step.is_aborted and step.window.iterations[0].weight < 1
+        if window.kind is Kind.WHOLE_REPEAT:
+            if self._skipped_part and not step.has_skipped:
+                self._skips_by_size = True
+            self._skipped_part = False
+        else:
+            self._skipped_part = step.has_skipped and window.trains
+            if self._skipped_part and not step.is_aborted and window.iterations[0].weight < 1:
+                self._has_lost_batch = True
         if self._skips_by_size and self._has_lost_batch:
             text = "all workers have skipped their parts of a batch that the script alone may have trained"
             self._report(Effect.UNCHECKED, "skipped_batch", f"{text}. {advice.WHOLE_BATCHES}")

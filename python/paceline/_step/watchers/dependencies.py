@@ -124,10 +124,16 @@ class Dependencies:
             shifts.seen.add(Shift.SKIP)  # The average lacks the weights of those steps.
         if averages.has_unregistered or (averages.is_stale and Shift.SKIP in shifts.seen):
             self._found.add(_UNSHARED_AVERAGE)
-        is_unwatched = averages.has_unregistered or (averages.registered and not setup.order)
-        suspected = {_AVERAGE_OF_UPDATES} if is_unwatched and self._asked is _Asked.NEVER else set()
-        for kind, text, causes in self._found | suspected:
+        for kind, text, causes in self._found | self._suspected():
             if causes != (Shift.MICRO_BATCHES,):
                 yield Effect.WAITS, kind, f"the run waits for late workers, because {text}"
             if cause := shifts.first_of(*causes):
                 yield Effect.DIFFERENCE, kind, f"{shifts.text(cause)}, and {text}"
+
+    def _suspected(self) -> set[Dependency]:
+        """If the run cannot see when an average is updated, only a call of `should_step` clears the script."""
+        averages = self._replica.averages
+        is_unwatched = averages.has_unregistered or (averages.registered and not self._setup.order)
+        if is_unwatched and self._asked is _Asked.NEVER:
+            return {_AVERAGE_OF_UPDATES}
+        return set()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 import torch
 from torch.optim import Optimizer
@@ -25,6 +25,9 @@ from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
 from paceline.errors import Error
 
+if TYPE_CHECKING:
+    from torch.autograd.graph import Node
+
 
 class UnknownParameterWatch(Watcher):
     """Notices a script that trains parameters outside the replica. An audit sees no gradient of theirs."""
@@ -38,16 +41,20 @@ class UnknownParameterWatch(Watcher):
 
     def begin_window(self, step: Step) -> None:
         window = step.window
-        is_shared = (
-            self._setup.checked_batch and window.weight and window.assignment and window.assignment.mode != "alone"
-        )
-        self._thread = threading.current_thread() if is_shared else None
-        self._windows += bool(is_shared)
+        has_other_workers = window.assignment is not None and window.assignment.mode != "alone"
+        if self._setup.checked_batch and window.weight and has_other_workers:
+            self._thread = threading.current_thread()
+            self._windows += 1
+        else:
+            self._thread = None
 
-    def before_backward(self, roots: Sequence[Any]) -> None:
+    def before_backward(self, roots: Sequence[Node | None]) -> None:
         """A script may update a parameter by hand. Reading a graph takes milliseconds, so the pauses double."""
-        for node in _compat.graph_nodes(roots) if self._thread and self._windows.bit_count() == 1 else ():
-            if isinstance(leaf := getattr(node, "variable", None), torch.nn.Parameter) and not self._model.knows(leaf):
+        if not self._thread or self._windows.bit_count() != 1:
+            return
+        for node in _compat.graph_nodes(roots):
+            leaf = getattr(node, "variable", None)
+            if isinstance(leaf, torch.nn.Parameter) and not self._model.knows(leaf):
                 self._norms.setdefault(leaf, leaf.detach().norm())
 
     def end_window(self, step: Step) -> None:
@@ -63,10 +70,17 @@ class UnknownParameterWatch(Watcher):
     def _on_step(self, optimizer: Optimizer, *_: object) -> None:
         if torch.compiler.is_compiling() or self._thread is not threading.current_thread():
             return
-        groups = (group for group in optimizer.param_groups if not self._model.knows_all(group["params"]))
-        unknown = (tensor for group in groups for tensor in group["params"] if not self._model.knows(tensor))
-        if any(isinstance(tensor, torch.nn.Parameter) and tensor.grad is not None for tensor in unknown):
-            self._report_unknown()
+        for group in optimizer.param_groups:
+            if self._model.knows_all(group["params"]):  # This is much faster than a check of each tensor.
+                continue
+            if any(map(self._is_unknown_and_trained, group["params"])):
+                self._report_unknown()
+                return
+
+    def _is_unknown_and_trained(self, tensor: torch.Tensor) -> bool:
+        if self._model.knows(tensor):
+            return False
+        return isinstance(tensor, torch.nn.Parameter) and tensor.grad is not None
 
     def _report_unknown(self) -> None:
         text = "the script trains parameters that the run does not know, so they learn only from one worker's share"
@@ -106,11 +120,15 @@ class CopyWatch(Watcher):
         # The run reads only from its own copy.
         if setup.stream and setup.loader is not None and _compat.has_processes(setup.loader):
             setup.stream.note_other_loop()
-        if self._replicates and setup.reader and (persistence := setup.reader.persistence) and persistence.doubt:
+        if not self._replicates or not setup.reader:
+            return
+        persistence = setup.reader.persistence
+        if persistence and persistence.doubt:
             self._report("persistent_processes", persistence.doubt)
 
     def end_loop(self) -> None:
-        if self._replicates and (stream := self._setup.stream) and not stream.begins_alike():
+        stream = self._setup.stream
+        if self._replicates and stream and not stream.begins_alike():
             self._report_read_ahead(f"the stream {stream.adaptive} one step")
 
     def break_loop(self, step: Step) -> None:
@@ -128,12 +146,8 @@ class CopyWatch(Watcher):
 
 
 def check_skipped_push(setup: Setup, backend: Backend, step: Step) -> None:
-    if (
-        step.window.trains
-        and not (step.has_stepped or step.has_updated)
-        and setup.settings.policy
-        and setup.checked_batch
-    ):
+    has_skipped = step.window.trains and not (step.has_stepped or step.has_updated)
+    if has_skipped and setup.settings.policy and setup.checked_batch:
         backend.report(
             Effect.DIFFERENCE,
             "skipped_part",
@@ -158,9 +172,10 @@ def exit_if_device_failed(setup: Setup, step: Step | None, steps_done: int, erro
 
 
 def restarts_after(setup: Setup, step: Step | None, error: BaseException) -> bool:
-    """Asks for a new process if a smaller share may fit into memory. Any other failure only gets advice."""
+    """Asks for a new process if a smaller share may fit into memory. Other failures only get advice."""
     if is_out_of_memory(error):
-        if step and (samples := step.samples_at_once()) > max(setup.division.min_samples, step.window.rule.min_part):
+        samples = step.samples_at_once() if step else 0
+        if step and samples > max(setup.division.min_samples, step.window.rule.min_part):
             report_out_of_memory(setup.settings, error, samples)
             return True
         logger.warning(

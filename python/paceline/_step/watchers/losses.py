@@ -7,7 +7,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple, SupportsFloat
+from typing import TYPE_CHECKING, NamedTuple, Protocol, SupportsFloat, cast
 
 import torch
 
@@ -19,6 +19,9 @@ from paceline._data.division import Iteration
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.watcher import Watcher
+
+if TYPE_CHECKING:
+    from torch.autograd.graph import Node
 
 _CROSS_ENTROPY = "paceline.cross_entropy"  # Key in the metadata of a node of the autograd graph.
 _UNEVEN = "the run cannot combine the parts of a batch for this loss, which has class weights or ignored labels"
@@ -52,6 +55,13 @@ class _Mean(NamedTuple):
         """
         sums = torch.stack([own.sum() for own in self.weights.cpu().float().flatten().tensor_split(samples)])
         return float((sums.std() / sums.mean()).nan_to_num() / samples**0.5)
+
+
+class _MarkedNode(Protocol):
+    """A node of the autograd graph. PyTorch's own annotation declares `metadata` as a method, but it is a dict."""
+
+    metadata: dict[str, _Mean]
+    next_functions: Sequence[tuple[Node | None, int]]
 
 
 class LossWeigher(Watcher):
@@ -99,7 +109,9 @@ class LossWeigher(Watcher):
         `count` comes from `traced`.
         """
         nodes = _reached([loss.grad_fn] if self._has_terms else [])
-        return any(_CROSS_ENTROPY in node.metadata for node in nodes) and count.grad_fn not in nodes
+        if not any(_CROSS_ENTROPY in node.metadata for node in nodes):
+            return False
+        return cast("_MarkedNode | None", count.grad_fn) not in nodes
 
     @clock.overhead
     def on_loss(
@@ -111,7 +123,8 @@ class LossWeigher(Watcher):
         ignored: int,
     ) -> None:
         if labels.is_floating_point():  # With probabilities, PyTorch divides by the number of labels.
-            labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[labels.dim() > 1]), None, -1
+            class_dim = 1 if labels.dim() > 1 else 0
+            labels, weights, ignored = labels.new_zeros(labels.numel() // labels.shape[class_dim]), None, -1
         counts = labels.long() != ignored
         of_labels = counts if weights is None else weights.detach().float()[labels.long() * counts] * counts
         denominator = of_labels.sum()
@@ -123,7 +136,7 @@ class LossWeigher(Watcher):
                 inputs.register_hook(
                     lambda gradient: None if gradient is None else gradient.masked_fill(is_empty & gradient.isnan(), 0)
                 )
-        node: Any = loss.grad_fn
+        node = cast("_MarkedNode | None", loss.grad_fn)
         if node:
             is_compiled = self._step.window.traits.measures and _compat.is_in_compiled_function()
             node.metadata[_CROSS_ENTROPY] = _Mean(
@@ -137,7 +150,7 @@ class LossWeigher(Watcher):
         for watcher in self._watchers():
             watcher.before_backward(roots)
 
-    def before_backward(self, roots: Sequence[Any]) -> None:
+    def before_backward(self, roots: Sequence[Node | None]) -> None:
         if self._has_terms and not self._is_left_to_script and not self._step.is_sum:
             self._weigh_backward(_reached(roots))
 
@@ -150,21 +163,31 @@ class LossWeigher(Watcher):
     def pause_window(self, step: Step) -> None:
         """Judges the window's weights. An exchange has waited for the device already."""
         seen, self._seen, self._weights, _thread.weigher = self._seen, [], [], None
-        self._windows += bool(seen)
-        assignment = step.window.assignment
-        if self._setup.checked_batch and (
-            self._windows <= _FIRST_WINDOWS or assignment is None or assignment.exchange or assignment.push
-        ):
-            for one, samples, terms, is_weighed in seen:
-                is_simple = not self._is_mixed and all(
-                    float(term.on_host) == float(terms[0].on_host) for term in terms[1:]
-                )
-                if not (is_weighed and is_simple) and not all(
-                    term.is_even(samples if self._setup.order else 1) for term in terms
-                ):
-                    self._handle_uneven(step, one, terms, is_weighed)
+        if seen:
+            self._windows += 1
+        if not self._setup.checked_batch or not self._may_wait_for_device(step):
+            return
+        for one, samples, terms, is_weighed in seen:
+            has_one_denominator = self._has_one_denominator(terms)
+            if is_weighed and has_one_denominator:  # The iteration's weight is exact.
+                continue
+            known_samples = samples if self._setup.order else 1
+            if not all(term.is_even(known_samples) for term in terms):
+                self._handle_uneven(step, one, terms, is_weighed)
 
-    def _weigh_backward(self, nodes: set[Any]) -> None:
+    def _may_wait_for_device(self, step: Step) -> bool:
+        """After the first windows, a step that sends no gradient must not wait for its denominators."""
+        assignment = step.window.assignment
+        if self._windows <= _FIRST_WINDOWS or assignment is None:
+            return True
+        return bool(assignment.exchange or assignment.push)
+
+    def _has_one_denominator(self, terms: list[_Mean]) -> bool:
+        if self._is_mixed:
+            return False
+        return all(float(term.on_host) == float(terms[0].on_host) for term in terms[1:])
+
+    def _weigh_backward(self, nodes: set[_MarkedNode]) -> None:
         step, one = self._step, self._iteration
         terms: list[_Mean] = [node.metadata[_CROSS_ENTROPY] for node in nodes if _CROSS_ENTROPY in node.metadata]
         if not terms and self._is_weighed:
@@ -176,7 +199,7 @@ class LossWeigher(Watcher):
                 self._check_count(terms[0], self._assumed_count)
             return
         if self._windows < _FIRST_WINDOWS or self._windows.bit_count() == 1 or step.window.audit.number:
-            self._is_mixed |= _has_other_terms(nodes)
+            self._is_mixed = _has_other_terms(nodes) or self._is_mixed
         self._is_weighed = self._weigh(terms)
         if one.weight:
             self._seen.append((one, self._samples, terms, self._is_weighed))
@@ -250,7 +273,7 @@ class LossWeigher(Watcher):
                 "Slicing would change the weights of "
             )
             self._report(
-                Effect.NOTE, "uneven_loss", f"{text}the labels by about {100 * error:.0f} %. {advice.SLICED_BATCHES}"
+                Effect.NOTE, "uneven_loss", f"{text}the labels by about {100 * error:.0f}%. {advice.SLICED_BATCHES}"
             )
 
     def _advise(self) -> None:
@@ -274,12 +297,12 @@ def traced(count: torch.Tensor) -> torch.Tensor:
     return count.detach().requires_grad_().clone()
 
 
-def _reached(roots: Iterable[Any]) -> set[Any]:
+def _reached(roots: Iterable[Node | None]) -> set[_MarkedNode]:
     """Returns the nodes of the graph from the roots down to the terms."""
-    return _compat.graph_nodes(roots, lambda node: _CROSS_ENTROPY not in node.metadata)
+    return cast("set[_MarkedNode]", _compat.graph_nodes(roots, lambda node: _CROSS_ENTROPY not in node.metadata))
 
 
-def _has_other_terms(nodes: set[Any]) -> bool:
+def _has_other_terms(nodes: set[_MarkedNode]) -> bool:
     """Says whether another term of the loss shares activations with the cross entropy.
 
     A penalty on the parameters does not count. It shares only leaves of the graph, and is equal on all workers.
@@ -290,18 +313,16 @@ def _has_other_terms(nodes: set[Any]) -> bool:
 
 @functools.cache
 def _install() -> None:
-    def on_loss(*arguments: Any) -> None:
+    def on_loss(*arguments: object) -> None:
         if weigher := getattr(_thread, "weigher", None):
             weigher.on_loss(*arguments)
 
-    def backward(usual: Callable[..., None], tensors: Any, *args: Any, **kwargs: Any) -> None:
-        if (
-            not torch.compiler.is_compiling()
-            and (weigher := getattr(_thread, "weigher", None))
-            and not _compat.is_in_backward()
-        ):
+    def backward(original: Callable[..., None], tensors: object, *args: object, **kwargs: object) -> None:
+        # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
+        weigher = None if torch.compiler.is_compiling() else getattr(_thread, "weigher", None)
+        if weigher and not _compat.is_in_backward():
             weigher.announce_backward(tensors if isinstance(tensors, (list, tuple)) else [tensors])
-        usual(tensors, *args, **kwargs)
+        original(tensors, *args, **kwargs)
 
     _compat.watch_cross_entropy(on_loss)
     _patches.BACKWARD.wrap(torch.autograd, "backward", backward)

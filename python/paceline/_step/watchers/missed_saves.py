@@ -30,8 +30,10 @@ class MissedSaves(Watcher):
 
     def end_window(self, step: Step) -> None:
         if step.window.assignment and self._board.is_main:
-            self._has_gap |= self._follows_gap(step.window)
-            self._has_saved |= self._board.has_saved_in_step
+            if self._follows_gap(step.window):
+                self._has_gap = True
+            if self._board.has_saved_in_step:
+                self._has_saved = True
             self._next_step = step.window.step + 1
             if self._has_saved and self._has_gap:
                 self._report(Effect.UNCHECKED, "missed_saves", _TEXT)

@@ -31,7 +31,7 @@ class NoiseWatch(Watcher):
         self._setup, self._replica = setup, replica
         self._report = functools.cache(backend.report)
         self._devices = replica.model.accelerators()
-        self._norms = replica.model.layers(_compat.BatchNorm)
+        self._norms = replica.model.layers_of(_compat.BatchNorm)
         self._has_own_norm = False  # Whether an audit has seen batch statistics while none of these layers took any.
         self._states: list[object] = []  # Empty between two comparisons.
         self._watches_draws = backend.replicates
@@ -130,15 +130,16 @@ class NoiseWatch(Watcher):
             )
 
     def _is_whole(self, window: Window) -> bool:
-        return (
-            len(window.iterations) == window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
-        )
+        if len(window.iterations) != window.weight:
+            return False
+        return window.weight == (window.accumulation(self._setup) if self._setup.order else 1)
 
     def _mark(self, window: Window) -> None:
         if self._states or not self._watches_draws:
             return
         is_next = window.assignment is not None and window.assignment.step == self._windows
-        self._is_lone &= is_next and self._is_whole(window)
+        if not (is_next and self._is_whole(window)):
+            self._is_lone = False
         merges = window.assignment is not None and window.assignment.mode == "local"  # The result differs anyway.
         if window.trains and not merges:
             self._states = global_states(self._devices)
@@ -153,11 +154,17 @@ class NoiseWatch(Watcher):
         generator.
         """
         before, self._states, order = self._states, [], self._setup.order
-        if before and (
-            moved := {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}
-        ):
-            if not self._is_lone or (moved & order.used_generators if isinstance(order, Order) else order):
-                self.report_draws()
+        if not before:
+            return
+        moved = {number for number, state in enumerate(global_states(self._devices)) if state != before[number]}
+        if not moved:
+            return
+        if isinstance(order, Order):
+            shares_generator = bool(moved & order.used_generators)
+        else:  # A stream may draw from any generator.
+            shares_generator = order is not None
+        if shares_generator or not self._is_lone:
+            self.report_draws()
 
     def _has_drawn_between_iterations(self) -> bool:
         """A script may draw new data for each epoch.

@@ -40,9 +40,8 @@ class PrivateState:
         """
         if self._expected:
             for old, new in zip(self._expected, self._replica.model.sample(2)):
-                self._differs[old.device] = (old.nan_to_num() != new.to(old).nan_to_num()).any() | self._differs.get(
-                    old.device, False
-                )
+                differs = (old.nan_to_num() != new.to(old).nan_to_num()).any()
+                self._differs[old.device] = differs | self._differs.get(old.device, False)
         self._expected = []
 
     def signs(self, cause: Shift) -> Iterator[tuple[str, str]]:
@@ -50,11 +49,8 @@ class PrivateState:
 
         A copy that stays the same, such as a teacher, does no harm.
         """
-        replica, has_skipped, may_hold_weights = (
-            self._replica,
-            cause is Shift.SKIP,
-            self._replica.averages.may_hold_weights,
-        )
+        replica, has_skipped = self._replica, cause is Shift.SKIP
+        may_hold_weights = replica.averages.may_hold_weights
         # They may have missed each update.
         holders = list(filter(may_hold_weights, self._setup.callbacks())) if has_skipped else []
         has_moved = not replica.averages.has_unregistered and self._sample_copies() != (self._copies or [])
@@ -71,12 +67,12 @@ class PrivateState:
         )
         if replica.unknown_wrappers or (has_skipped and hides_weights):
             text = (
-                "the optimizer may have state that does not travel. "
+                "the optimizer may have state that the run cannot copy. "
                 "Use one without a wrapper, which keeps its tensors in self.state"
             )
             yield "optimizer_state", text
         if any(self._differs.values()):
-            text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state does not travel"
+            text = "the weights change outside optimizer.step(), perhaps by a wrapper whose state the run cannot copy"
             yield "optimizer_state", text
         if any(map(instances.has_missed, replica.optimizers)):
             text = (

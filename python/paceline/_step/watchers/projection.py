@@ -1,4 +1,4 @@
-"""Projects a model's tensors onto a few hundred numbers. The projection is linear, and keeps norms on average."""
+"""Projects a model's tensors onto a few hundred floats. The projection is linear, and keeps norms on average."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from paceline._base import transfers
 
 _GROUPS, _COLUMNS = 32, 8  # The second is `protocol::kProjectionColumns`.
 _WIDTH = 1021  # A prime, so that the rows of a matrix do not line up.
-_CHUNK = 256 * _WIDTH  # Numbers that are copied at once.
+_CHUNK = 256 * _WIDTH  # Values that are copied at once.
 
 
 def project(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
-    """Returns float64 [256] on the CPU. Tensor i adds to the numbers of group i % 32, and None stands for zeros."""
+    """Returns float64 [256] on the CPU. Tensor i adds to the floats of group i % 32, and None stands for zeros."""
     sums: dict[torch.device, torch.Tensor] = {}
     for number, tensor in enumerate(tensors):
         if tensor is None:

@@ -1,4 +1,4 @@
-"""Finds the precision in which a script computes, and imitates the rounding of other kernels for an audit's control."""
+"""Finds the precision in which a script computes, and emulates other kernels' rounding for an audit's control."""
 
 from __future__ import annotations
 
@@ -29,7 +29,9 @@ FLOAT16, BFLOAT16 = Precision(2**-11, 5e-2), Precision(2**-8, 5e-2)
 
 def precision_of(dtype: torch.dtype) -> Precision:
     """Quantised weights count as bfloat16, in which their kernels usually compute."""
-    return FLOAT32 if dtype.itemsize >= 4 else FLOAT16 if dtype == torch.float16 else BFLOAT16
+    if dtype.itemsize >= 4:
+        return FLOAT32
+    return FLOAT16 if dtype == torch.float16 else BFLOAT16
 
 
 def precision_of_cpu() -> Precision:
@@ -57,19 +59,15 @@ class Dither(_compat.OperatorMode):
         super().__init__(_compat.is_product)
         self._roundoff, self._is_paused = roundoff, is_paused
 
-    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., Any]) -> Any:
+    def call(self, name: str, arguments: dict[str, Any], run: Callable[..., object]) -> object:
         result = run()
-        if (
-            "mat2" in arguments and arguments["mat2"].shape[-2] == 1
-        ):  # An outer product has no sum. It may give a rotary embedding's angles.
+        # An outer product has no sum. It may give a rotary embedding's angles.
+        if "mat2" in arguments and arguments["mat2"].shape[-2] == 1:
             return result
         output = result[0] if isinstance(result, tuple) else result
-        if (
-            type(output) is torch.Tensor
-            and output.layout == torch.strided
-            and output.is_floating_point()
-            and not self._is_paused()
-        ):
+        if type(output) is not torch.Tensor or output.layout != torch.strided:
+            return result
+        if output.is_floating_point() and not self._is_paused():
             values = output.as_strided([output.numel()], [1])  # A new tensor has no gaps, whatever its memory format.
             rows, rest = divmod(len(values), _PERIOD)
             for block in (values[rest:].view(rows, _PERIOD), values[:rest]):

@@ -92,7 +92,9 @@ class Shifts:
         than the missed steps, so it counts as extra iterations.
         """
         self.has_made_dry_run = True
-        self._calibrations += window.kind is Kind.CALIBRATION and window.task is not None and window.task.number == 0
+        is_first_task = window.task is not None and window.task.number == 0
+        if window.kind is Kind.CALIBRATION and is_first_task:
+            self._calibrations += 1
         if window.kind is Kind.CALIBRATION and (self._calibrations > 1 or self._last_mode):
             self.dry_runs = 0
             self._add(Shift.EXTRA)
@@ -102,7 +104,7 @@ class Shifts:
     def move_to(self, step: int) -> bool:
         """The loop has reached this step.
 
-        Returns True if the worker has sat out steps of lockstep since its last one.
+        Returns True if the worker has been idle for steps of lockstep since its last one.
         """
         dry_runs, self.dry_runs = self.dry_runs, 0
         expected, self._next_step = self._next_step + dry_runs, step
@@ -129,7 +131,8 @@ class Shifts:
         else:
             return
         self._add(shift)
-        self.deviation.keeps_growing |= window.trains and shift is Shift.EXTRA
+        if window.trains and shift is Shift.EXTRA:
+            self.deviation.keeps_growing = True
 
     def count_outcome(self, step: Step) -> None:
         if step.is_aborted:
@@ -139,6 +142,7 @@ class Shifts:
 
     def _add(self, shift: Shift) -> None:
         self.seen.add(shift)
-        self.deviation.extra += shift in (Shift.REPEAT, Shift.EXTRA)
+        if shift in (Shift.REPEAT, Shift.EXTRA):
+            self.deviation.extra += 1
         if not (shift is Shift.MICRO_BATCHES and self.framework_accumulates):
             self.deviation.first = self.deviation.first or shift

@@ -2,7 +2,7 @@
 
 These watchers print the loss of all workers, and notice a scheduler that gets such a sum.
 
-Their numbers travel with the gradients and the replica, so no worker waits for them.
+Their values are sent with the gradients and the replica, so no worker waits for them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 import torch
 from torch.optim.lr_scheduler import ReduceLROnPlateau
@@ -31,7 +31,7 @@ from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
 
 _FIRST_LINES = 30  # Epochs that get a line, however short they are.
-_LINE_INTERVAL = 5.0  # Least seconds between two later lines.
+_LINE_INTERVAL = 5.0  # Minimum seconds between two later lines.
 _TOLERANCE = 1e-3  # Relative difference between two validations that different devices explain.
 _MAX_BALLOT = 2.0**36  # Replaces larger values and NaN, because a vote must be finite.
 
@@ -76,9 +76,8 @@ class LossReport(Watcher):
 
     def covers_all(self) -> bool:
         loss, progress = self._session.replica.epoch_loss, self._session.progress
-        return loss.whole_steps == (
-            progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps
-        )
+        steps = progress.step - progress.epoch_start if progress.epoch == loss.epoch else loss.steps
+        return loss.whole_steps == steps
 
     def begin_window(self, step: Step) -> None:
         session, setup = self._session, self._session.setup
@@ -100,10 +99,13 @@ class LossReport(Watcher):
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
         epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "exact")
-        epoch.whole_steps += is_whole
+        if is_whole:
+            epoch.whole_steps += 1
         epoch.steps = window.index + 1
-        epoch.is_known &= self._loss.is_known
-        epoch.has_several_losses |= self._loss.passes > len(window.iterations)
+        if not self._loss.is_known:
+            epoch.is_known = False
+        if self._loss.passes > len(window.iterations):
+            epoch.has_several_losses = True
         if epoch.is_known and self._loss.passes and (is_whole or window.trains):
             batches = max(1, window.accumulation(setup))
             samples = batches * max(1, setup.division.batch_size)
@@ -146,9 +148,9 @@ class LossReport(Watcher):
             return True
         if window.assignment:
             return window.assignment.mode != "alone"
-        # A resume restores the state once.
-        has_sat_out = session.cursor.restores > int(session.setup.settings.is_resumed)
-        return has_sat_out and not session.cursor.is_behind
+        own_restores = 1 if session.setup.settings.is_resumed else 0  # A resume restores the state once.
+        was_idle = session.cursor.restores > own_restores
+        return was_idle and not session.cursor.is_behind
 
     def _print(self) -> None:
         if self._held:
@@ -159,8 +161,9 @@ class LossReport(Watcher):
 class SchedulerWatch(Watcher):
     """Compares the values that the workers give their schedulers.
 
-    For example, each worker gives `ReduceLROnPlateau` the loss of its own samples. All may lower the rate in the same
-    epoch, but in another one than the script alone. The replicas then stay equal, so the drift check cannot notice it.
+    For example, each worker gives `ReduceLROnPlateau` the loss of its own samples. All may lower the learning rate in
+    the same epoch, but in another one than the script alone. The replicas then stay equal, so the drift check cannot
+    notice it.
 
     The sum of these values is the ballot of the next step's exchange. The main worker's ballot counts only if there is
     no other one. So the main worker learns whether anybody has confirmed its value.
@@ -177,33 +180,30 @@ class SchedulerWatch(Watcher):
         # Schedulers that are reported already. Each report has other numbers, and would be a new finding.
         self._named: set[str] = set()
 
-    def on_step(self, scheduler: object, arguments: Sequence[Any]) -> None:
-        values = [
-            float(value)
-            for _, value in telemetry.usable({str(index): argument for index, argument in enumerate(arguments)})
-        ]
+    def on_step(self, scheduler: object, arguments: Sequence[object]) -> None:
+        named = {str(index): argument for index, argument in enumerate(arguments)}
+        values = [float(value) for _, value in telemetry.usable(named)]
         if not values:
             return
         name = f"{type(scheduler).__name__}.step()"
         self._given[id(scheduler)], self._restores = (name, sum(map(abs, values))), self._session.cursor.restores
         is_loss_of_all = values[0] == self._losses.mean() and self._losses.covers_all()
+        if is_loss_of_all or not isinstance(scheduler, ReduceLROnPlateau):
+            return
         # A framework's adapter knows where its metric comes from.
-        if (
-            isinstance(scheduler, ReduceLROnPlateau)
-            and self._has_shared
-            and self._session.setup.has_own_loop
-            and not is_loss_of_all
-        ):
+        if self._has_shared and self._session.setup.has_own_loop:
             self._suspect = name
 
     def begin_window(self, step: Step) -> None:
         session = self._session
         if self._restores != session.cursor.restores:  # The schedulers have another worker's state now.
             self._given, self._open = {}, []
-        if not (assignment := step.window.assignment):
+        assignment = step.window.assignment
+        if not assignment:
             return
         self._open, self._given = list(self._given.values()) or self._open, {}
-        self._has_shared |= assignment.mode != "alone"
+        if assignment.mode != "alone":
+            self._has_shared = True
         self._has_followed_suspect = bool(self._suspect)
         if self._open:
             total = sum(value for _, value in self._open)
@@ -215,7 +215,8 @@ class SchedulerWatch(Watcher):
     def end_window(self, step: Step) -> None:
         own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
         if own.source and tallied.source:
-            self._has_compared |= own.source != tallied.source  # Otherwise the result may be this worker's own ballot.
+            if own.source != tallied.source:  # Otherwise the result may be this worker's own ballot.
+                self._has_compared = True
             names = " and ".join(sorted({name for name, _ in self._open}))
             if names not in self._named and not math.isclose(own.value, tallied.value, rel_tol=_TOLERANCE):
                 self._named.add(names)
@@ -225,7 +226,7 @@ class SchedulerWatch(Watcher):
             self._open = []
 
     def end_loop(self) -> None:
-        """A worker that has sat out lacks the values from inside the loop."""
+        """A worker that has been idle lacks the values from inside the loop."""
         self._given, self._open = {}, []
 
     def break_loop(self, step: Step) -> None:
@@ -253,18 +254,20 @@ def _fix() -> str:
     )
 
 
+def _is_scalar(value: object) -> bool:
+    return isinstance(value, torch.Tensor) and value.numel() == 1 and value.is_floating_point()
+
+
 @functools.cache
 def _install() -> None:
     def backward(
-        usual: Callable[..., None], tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any
+        original: Callable[..., None], tensors: object, grad_tensors: object = None, *args: object, **kwargs: object
     ) -> None:
-        if (
-            not torch.compiler.is_compiling()
-            and (gradients := getattr(_thread, "gradients", None))
-            and not _compat.is_in_backward()
-        ):
-            is_scalar = isinstance(tensors, torch.Tensor) and tensors.numel() == 1 and tensors.is_floating_point()
-            gradients.announce_loss(tensors if is_scalar and grad_tensors is None else None)
-        usual(tensors, grad_tensors, *args, **kwargs)
+        # The compiler must not trace the thread's state. Checkpointing nests a backward pass in another one.
+        gradients = None if torch.compiler.is_compiling() else getattr(_thread, "gradients", None)
+        if gradients and not _compat.is_in_backward():
+            is_plain_loss = _is_scalar(tensors) and grad_tensors is None
+            gradients.announce_loss(tensors if is_plain_loss else None)
+        original(tensors, grad_tensors, *args, **kwargs)
 
     _patches.BACKWARD.wrap(torch.autograd, "backward", backward)

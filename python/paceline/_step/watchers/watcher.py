@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 import torch
 
 from paceline._data.division import Iteration
 from paceline._step.step import Step
+
+if TYPE_CHECKING:
+    from torch.autograd.graph import Node
 
 
 class Watcher:
@@ -23,7 +26,7 @@ class Watcher:
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         """The script runs its loop's body now."""
 
-    def before_backward(self, roots: Sequence[Any]) -> None:
+    def before_backward(self, roots: Sequence[Node | None]) -> None:
         """A backward pass begins at these nodes. Only a script whose batches have a known size gets the event."""
 
     def before_update(self, step: Step) -> None:
