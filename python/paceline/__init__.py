@@ -1,4 +1,4 @@
-"""Paceline: unequal machines train one neural network together.
+"""Paceline: heterogeneous machines train one neural network together.
 
 `paceline.prepare`
     Makes a PyTorch script a worker of `paceline run`.
@@ -7,9 +7,9 @@
 `paceline.lightning`, `paceline.ray`
     The same for Lightning, and on a Ray cluster.
 `paceline.sync`
-    The policies, and the base class for one of your own.
+    The synchronization policies, and the base class for a custom one.
 `paceline.sim`
-    Clusters as data, and policies compared on them in virtual time.
+    The simulator, which compares policies on a cluster in virtual time.
 `paceline.codes`
     Gradient codes on NumPy arrays.
 """

@@ -13,13 +13,20 @@ import sys
 import weakref
 from collections.abc import Callable
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import paceline
 from paceline import _patches
 from paceline._base import advice, environment
 from paceline._base.process import logger
 from paceline._base.refusals import refuse_sharding
+
+if TYPE_CHECKING:
+    import transformers
+    from accelerate import Accelerator
+    from accelerate.data_loader import DataLoaderShard
+    from lightning import Fabric
+    from lightning import pytorch as pl
 
 
 def to_torch(_: ModuleType) -> None:
@@ -67,12 +74,12 @@ def to_deepspeed(module: ModuleType) -> None:
 
 
 def to_training_arguments(module: ModuleType) -> None:
-    def check(usual: Callable[..., None], args: Any) -> None:
+    def check(original: Callable[..., None], args: transformers.TrainingArguments) -> None:
         if args.deepspeed or args.fsdp:
             refuse_sharding(
                 "DeepSpeed" if args.deepspeed else "FSDP", "leave that option out of the TrainingArguments"
             )
-        usual(args)
+        original(args)
 
     _patches.SHARDING.wrap(module.TrainingArguments, "__post_init__", check)
 
@@ -80,8 +87,8 @@ def to_training_arguments(module: ModuleType) -> None:
 def to_trainer(module: ModuleType) -> None:
     from paceline._base import saving
 
-    def init(usual: Callable[..., None], trainer: Any, *args: Any, **kwargs: Any) -> None:
-        usual(trainer, *args, **kwargs)
+    def init(original: Callable[..., None], trainer: transformers.Trainer, *args: object, **kwargs: object) -> None:
+        original(trainer, *args, **kwargs)
         trainer.accelerator.belongs_to_trainer = True
         paceline.prepare(trainer)
 
@@ -90,11 +97,11 @@ def to_trainer(module: ModuleType) -> None:
 
 
 def to_lightning(module: ModuleType) -> None:
-    def init(usual: Callable[..., None], trainer: Any, *args: Any, **options: Any) -> None:
+    def init(original: Callable[..., None], trainer: pl.Trainer, *args: object, **options: object) -> None:
         if _can_replace_strategy(options):
             options["strategy"] = strategy = paceline.lightning.Strategy()
             strategy.difference = _use_one_device(options)
-        usual(trainer, *args, **options)
+        original(trainer, *args, **options)
 
     _patches.LIGHTNING.wrap(module.Trainer, "__init__", init)
 
@@ -106,14 +113,14 @@ def to_fabric(module: ModuleType) -> None:
     from paceline._base.backend import Effect
     from paceline._step.session import current
 
-    def init(usual: Callable[..., None], fabric: Any, **options: Any) -> None:
-        def prepare(*objects: Any) -> None:
+    def init(original: Callable[..., None], fabric: Fabric, **options: object) -> None:
+        def prepare(*objects: object) -> None:
             paceline.prepare(*objects)
             advice.caller = "Fabric"
             if difference:
                 current().backend.report(Effect.DIFFERENCE, "devices", difference)
 
-        def collect(_: object, set_up: Callable[[Any], Any], obj: Any) -> Any:
+        def collect(_: object, set_up: Callable[[object], object], obj: object) -> object:
             result = set_up(obj)
             known[id(result)] = result
             trainings.add([result])
@@ -122,10 +129,10 @@ def to_fabric(module: ModuleType) -> None:
         callbacks = options.get("callbacks")
         refuse_spike_detection(callbacks if isinstance(callbacks, list) else [callbacks])
         if not _can_replace_strategy(options):
-            return usual(fabric, **options)
+            return original(fabric, **options)
         difference = _use_one_device(options)
-        usual(fabric, **options | {"strategy": "auto"})
-        known: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        original(fabric, **options | {"strategy": "auto"})
+        known: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
         trainings = Trainings(known.values, prepare)
         for name in ("setup_module", "setup_optimizer", "process_dataloader"):
             _patches.FABRIC.override(
@@ -143,13 +150,13 @@ def to_accelerate(module: ModuleType) -> None:
     from paceline._adapters import accelerator
     from paceline._adapters.trainings import Trainings
 
-    def prepare(loader: Any, *objects: Any) -> None:
+    def prepare(loader: DataLoaderShard, *objects: object) -> None:
         loader.set_epoch(loader.iteration)
         paceline.prepare(*objects, loader)
         advice.caller = "Accelerate"
 
-    def collect(usual: Callable[..., Any], owner: Any, *args: Any, **kwargs: Any) -> Any:
-        result = usual(owner, *args, **kwargs)
+    def collect(original: Callable[..., object], owner: Accelerator, *args: object, **kwargs: object) -> object:
+        result = original(owner, *args, **kwargs)
         if not hasattr(owner, "belongs_to_trainer"):
             trainings = Trainings(lambda: [*_compat.models_and_loaders_of(owner), owner.scaler], prepare)
             vars(owner).setdefault("paceline_trainings", trainings).add(
@@ -173,7 +180,7 @@ def _forbid(library: str, owner: object, name: str) -> None:
         _patches.SHARDING.wrap(owner, name, lambda *_, **__: refuse_sharding(library))
 
 
-def _can_replace_strategy(options: dict[str, Any]) -> bool:
+def _can_replace_strategy(options: dict[str, object]) -> bool:
     strategy = options.get("strategy", "auto")
     name = strategy if isinstance(strategy, str) else type(strategy).__name__.lower()
     if re.search("deepspeed|fsdp|modelparallel", name):

@@ -760,7 +760,7 @@ def without_checkpoints(trainer: Trainer) -> Iterator[None]:
     trainer.control.should_save = False
 
 
-def note_best_metric(trainer: Trainer, metrics: dict[str, float]) -> None:
+def note_best_metric(trainer: Trainer, metrics: dict[str, object]) -> None:
     with contextlib.suppress(KeyError, TypeError):  # The evaluation of another data set has that metric.
         trainer._determine_best_metric(metrics, trainer._trial)
 

@@ -7,6 +7,7 @@ import functools
 import importlib
 import inspect
 import math
+import os
 import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, cast
@@ -53,7 +54,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
     worker's part, and the run names them. The workers cannot divide several loaders, so each worker then trains on
     what it reads.
 
-    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics
+    The dashboard gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics
     that a validation logs. With manual optimization, call `paceline.log` for your losses.
 
     All workers validate, so that early stopping and schedulers decide alike. The main worker logs and saves. The other
@@ -82,7 +83,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         self._device = None if device is None else torch.device(device)
         self.difference = ""  # How the training differs from that on the devices which the script has asked for.
         self._fit: _Fit | None = None
-        self._earlier: dict[str, Any] = {}  # Lightning's metrics before the validation.
+        self._earlier: dict[str, torch.Tensor] = {}  # Lightning's metrics before the validation.
         self._data_lock = contextlib.ExitStack()
         if environment.settings:
             versions.require(Trainer.__module__.partition(".")[0])
@@ -108,7 +109,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         if self._takes_part() and self.lightning_module and self.lightning_module.trainer.state.fn == "fit":
             _compat.allow_missing_checkpoint(self.lightning_module.trainer, current().skips_checkpoint)
 
-    def barrier(self, *args: Any, **kwargs: Any) -> None:
+    def barrier(self, *args: object, **kwargs: object) -> None:
         self._data_lock.close()
 
     def process_dataloader(self, dataloader: object) -> object:
@@ -128,20 +129,22 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
                 current().backend.report(Effect.DIFFERENCE, "devices", self.difference)
 
     def backward(
-        self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: Any, **kwargs: Any
+        self, closure_loss: torch.Tensor, optimizer: Optimizer | None, *args: object, **kwargs: object
     ) -> torch.Tensor:
         if self._fit and optimizer:
             self._fit.log_loss(closure_loss, optimizer)
         loss = self._fit.scale(closure_loss) if self._fit else closure_loss
         return cast("torch.Tensor", super().backward(loss, optimizer, *args, **kwargs))
 
-    def optimizer_step(self, *args: Any, **kwargs: Any) -> Any:
+    def optimizer_step(self, *args: object, **kwargs: object) -> object:
         result = super().optimizer_step(*args, **kwargs)
         if self._fit:
             self._fit.after_optimizer_step()
         return result
 
-    def save_checkpoint(self, checkpoint: dict[str, Any], filepath: Any, *args: Any, **kwargs: Any) -> None:
+    def save_checkpoint(
+        self, checkpoint: dict[str, object], filepath: str | os.PathLike[str], *args: object, **kwargs: object
+    ) -> None:
         if self._fit:
             self._fit.feeder.decisions.note_change()
         saved_folders.note_file(filepath)
@@ -188,18 +191,16 @@ def is_tuning() -> bool:
 
 
 def _watch_tuners() -> None:
-    def tune(usual: Callable[..., Any], tuner: object, *args: Any, **kwargs: Any) -> Any:
+    def tune(original: Callable[..., object], tuner: object, *args: object, **kwargs: object) -> object:
         _tuners.append(tuner)
         try:
-            return usual(tuner, *args, **kwargs)
+            return original(tuner, *args, **kwargs)
         finally:
             _tuners.pop()
 
     package = Trainer.__module__.partition(".trainer")[0]  # Lightning has two names.
-    tuning, callbacks = (
-        importlib.import_module(f"{package}.tuner.tuning"),
-        importlib.import_module(f"{package}.callbacks"),
-    )
+    tuning = importlib.import_module(f"{package}.tuner.tuning")
+    callbacks = importlib.import_module(f"{package}.callbacks")
     for name, finder in ("lr_find", callbacks.LearningRateFinder), ("scale_batch_size", callbacks.BatchSizeFinder):
         _patches.TUNER.wrap(tuning.Tuner, name, tune)
         _patches.TUNER.wrap(finder, name, tune)
@@ -209,7 +210,7 @@ if environment.settings:
     _watch_tuners()
 
 
-def _declare(metrics: dict[str, Any], name: str, value: Any, *_: Any, **__: Any) -> None:
+def _declare(metrics: dict[str, torch.Tensor], name: str, value: object, *_: object, **__: object) -> None:
     """Stands in for `LightningModule.log`. It only adds a new name, because a callback may look that name up."""
     if isinstance(value, (int, float, torch.Tensor)):
         metrics.setdefault(name, torch.as_tensor(value).detach())
@@ -322,7 +323,7 @@ class _Fit:
             }
             self._session.recorder.log(telemetry.usable(values))
 
-    def log_validation(self, metrics: dict[str, Any]) -> None:
+    def log_validation(self, metrics: dict[str, torch.Tensor]) -> None:
         """The name "loss" belongs to the training."""
         self._validated.update(metrics)
         self._session.recorder.log(
@@ -331,11 +332,10 @@ class _Fit:
 
     def name_partial_metrics(self) -> None:
         """Lightning would have to wait for all workers to combine their values."""
-        if (
-            self._session.loss_report.is_shared
-            and (names := self._loop.logged_names - self._named)
-            and self.feeder.is_main
-        ):
+        if not self._session.loss_report.is_shared:
+            return
+        names = self._loop.logged_names - self._named
+        if names and self.feeder.is_main:
             self._named |= names
             text = (
                 "paceline: these logged values cover only one worker's share, even with sync_dist: %s. "
@@ -365,11 +365,8 @@ class _Fit:
         trainer, first, accumulation = self._trainer, self._session.progress.epoch_start, self.feeder.accumulation
         if self._is_automatic:
             yield from (next_multiple(after, period) for period in self._loop.saving_periods)
-        if (
-            trainer.enable_validation
-            and (period := trainer.val_check_batch)
-            and period not in (float("inf"), self.feeder.length)
-        ):
+        period = trainer.val_check_batch if trainer.enable_validation else None
+        if period and period not in (float("inf"), self.feeder.length):
             earlier = (
                 self._batches_before(self._session.progress.epoch) if trainer.check_val_every_n_epoch is None else 0
             )
@@ -410,10 +407,13 @@ class _Fit:
             )
             yield
 
-    def _run_epoch(self, own_data: Iterator[Any]) -> None:
+    def _run_epoch(self, own_data: Iterator[object]) -> None:
         session, feeder, loop, trainer = self._session, self.feeder, self._loop, self._trainer
         end, is_cut, passed_steps = self._seen, False, session.progress.step
-        while not is_cut and (work := feeder.next_work(own_data, self._redo_validation)):
+        while not is_cut:
+            work = feeder.next_work(own_data, self._redo_validation)
+            if work is None:
+                break
             if feeder.is_shared and work.window.counts:
                 # The run may have gone back to a replica from before the epoch's start.
                 self.callbacks.start(session.progress.epoch)
@@ -535,7 +535,7 @@ class _Fit:
 
     def _redo_validation(self, ends_epoch: bool) -> bool:
         loop, epoch, batches = self._loop, self._session.cursor.epoch, self._trained_batches()
-        loop.set_epoch(epoch - ends_epoch)
+        loop.set_epoch(epoch - 1 if ends_epoch else epoch)
         loop.set_batches(self.feeder.length if ends_epoch else batches, self._epoch_start + batches, ends_epoch)
         self._set_steps(loggers_shift=-1)
         with self.callbacks.validating():

@@ -4,8 +4,8 @@
 divide each batch by their speeds, so the run trains what the script would train alone. Without `paceline run` the
 script trains alone, as if the line were not there.
 
-The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with exact steps
-`backward()` ends with the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on
+The script keeps its loop and its objects. The loader yields this worker's part of each batch, and with synchronous
+steps `backward()` ends with the mean gradient of all workers. `optimizer.step()` and `scheduler.step()` do nothing on
 batches that must not count. docs/reference/contract.md says what else a script may rely on.
 """
 
@@ -21,7 +21,7 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, SupportsFloat, TypeVar
 
 import torch
 from torch.utils.data import DataLoader
@@ -62,9 +62,9 @@ __all__ = [
     "weight",
 ]
 
-_LEAST_SLICED_BATCH = 4  # The slices of a smaller batch cannot follow the workers' speeds.
+_MIN_SLICED_BATCH = 4  # The slices of a smaller batch cannot follow the workers' speeds.
 
-AnyOptimizer = TypeVar("AnyOptimizer", bound=torch.optim.Optimizer)
+OptimizerT = TypeVar("OptimizerT", bound=torch.optim.Optimizer)
 
 
 @dataclasses.dataclass
@@ -117,14 +117,14 @@ def prepare(
         True: the workers divide each batch. False: each batch stays whole, so lockstep needs gradient accumulation to
         share a step. The default is that of `paceline run`.
     gradient_accumulation_steps
-        The batches between two optimizer steps of your loop. Then gradients travel once for each step, and not for
+        The batches between two optimizer steps of your loop. Gradients are then sent once for each step, and not for
         each batch. See also `should_step`.
     loss_reduction
         Whether your loss is the `"mean"` or the `"sum"` over the samples of a batch. For a mean over tokens, see
         `weight`.
     depends_on_iteration_count
         False declares that your training depends on no count of iterations, such as `step += 1`, the index of
-        `enumerate` or the patience of an early stop. A count for printing does no harm. A worker may repeat or skip
+        `enumerate` or the patience of early stopping. A count for printing does no harm. A worker may repeat or skip
         iterations. Without the declaration the verdict is then at best `unchecked`, and a run with `--exact` waits for
         late workers. Under `--sync`, a loop without the declaration gets a warning, and ends with its learning-rate
         schedule. False also declares that you give any averaged weights to `register_average`.
@@ -148,12 +148,12 @@ def prepare(
     These notes hold for a `transformers.Trainer`.
 
     The workers divide the micro-batches of each optimizer step, and weight their gradients by tokens. Only the
-    parameters that train travel, which are some megabytes for LoRA adapters. Steps and epochs in the state, the log
-    and the checkpoints are those of the run. With exact steps the logged loss is that of the whole batch. Otherwise it
-    is that of the worker's own parts, as are metrics such as TRL's `entropy`. Counts of tokens cover the whole batch.
-    Without `include_num_input_tokens_seen`, they and `total_flos` may be estimates.
+    trainable parameters are sent, which are a few megabytes for LoRA adapters. Steps and epochs in the state, the log
+    and the checkpoints are those of the run. With synchronous steps the logged loss is that of the whole batch.
+    Otherwise it is that of the worker's own parts, as are metrics such as TRL's `entropy`. Token counts cover the
+    whole batch. Without `include_num_input_tokens_seen`, they and `total_flos` may be estimates.
 
-    The run's page gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics
+    The dashboard gets `loss`, which is the mean over all workers, and `learning_rate` in each step, and the metrics
     of each evaluation.
 
     Trainers that generate their own samples, such as TRL's `GRPOTrainer`, train whole steps. With
@@ -173,14 +173,13 @@ def prepare(
     """
     accumulation = 1 if gradient_accumulation_steps is None else gradient_accumulation_steps
     if not isinstance(accumulation, int) or accumulation < 1:
-        raise InvalidArgument(f"gradient_accumulation_steps is {accumulation!r}", "give a whole number from 1 on")
+        raise InvalidArgument(f"gradient_accumulation_steps is {accumulation!r}", "give an integer of at least 1")
     if loss_reduction not in ("mean", "sum"):
         raise InvalidArgument(f"loss_reduction is {loss_reduction!r}", 'give "mean" or "sum"')
     if split_batches not in (None, True, False):
         raise InvalidArgument(f"split_batches is {split_batches!r}", "give True, False or None")
-    is_trainer = len(objects) == 1 and isinstance(
-        objects[0], getattr(sys.modules.get("transformers.trainer"), "Trainer", ())
-    )
+    trainer_class = getattr(sys.modules.get("transformers.trainer"), "Trainer", ())
+    is_trainer = len(objects) == 1 and isinstance(objects[0], trainer_class)
     if is_trainer and (gradient_accumulation_steps is not None or loss_reduction != "mean"):
         raise InvalidArgument(
             "a Trainer knows its accumulation and its loss", "leave gradient_accumulation_steps and loss_reduction out"
@@ -218,7 +217,7 @@ def prepare(
     return objects[0] if len(objects) == 1 else objects
 
 
-def _prepare_loop(objects: tuple[Any, ...], accumulation: int) -> None:
+def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
     """Gives the script's objects to the session, and creates the adapter that follows the script's loop."""
     session = current()
     session.cleanup.callback(vars(_script).update, loop=None, window=None)
@@ -257,14 +256,15 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     """
     session, setup = current(), current().setup
     is_accelerated = hasattr(loader, "gradient_state")
-    if leaves_windows_to_accelerate := is_accelerated and loader.gradient_state.num_steps > 1:
+    leaves_windows_to_accelerate = is_accelerated and loader.gradient_state.num_steps > 1
+    if leaves_windows_to_accelerate:
         accumulation = loader.gradient_state.num_steps
     divides_micro_batches = accumulation > 1 and not (setup.keeps_batches_whole and setup.settings.policy)
     if divides_micro_batches and setup.depends_on_iteration_count:
         inner = loader if isinstance(loader, DataLoader) else loader_inside(loader)
         own = getattr(getattr(inner, "batch_sampler", None), "batch_size", None) or 0
         divides_micro_batches = not setup.settings.exact and (
-            leaves_windows_to_accelerate or 0 < own < _LEAST_SLICED_BATCH
+            leaves_windows_to_accelerate or 0 < own < _MIN_SLICED_BATCH
         )
     if is_accelerated:
         versions.require("accelerate")
@@ -273,7 +273,7 @@ def _share_loader(loader: Any, accumulation: int) -> LoaderLoop:
     return (MicroBatchLoop if divides_micro_batches else LoaderLoop)(session, loader, accumulation)
 
 
-def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
+def _count_micro_batches(objects: tuple[object, ...], accumulation: int) -> BatchWindow | BackwardWindow | None:
     if accumulation == 1 or isinstance(_script.loop, LoaderLoop):
         return None
     if loaders := _loaders_in(objects):
@@ -284,13 +284,13 @@ def _count_micro_batches(objects: tuple[Any, ...], accumulation: int) -> BatchWi
     )
 
 
-def _loaders_in(objects: tuple[Any, ...]) -> list[Any]:
+def _loaders_in(objects: tuple[object, ...]) -> list[Any]:
     return [
         component for component in objects if isinstance(component, DataLoader) or loader_inside(component) is not None
     ]
 
 
-def Optimizer(optimizer: AnyOptimizer, model: torch.nn.Module | None = None) -> AnyOptimizer:
+def Optimizer(optimizer: OptimizerT, model: torch.nn.Module | None = None) -> OptimizerT:
     """Adds one optimizer and its model to the run.
 
     Use it instead of `prepare` if the script creates its optimizer inside another object. Call it for each optimizer.
@@ -338,7 +338,7 @@ def _count_steps_of(optimizer: torch.optim.Optimizer) -> None:
     _script.is_counted.update(dict.fromkeys(_script.is_counted, False) | {optimizer: True})
 
 
-def register_average(average: Any) -> None:
+def register_average(average: object) -> None:
     """Gives your averaged weights (EMA) to each worker that joins, restarts or catches up.
 
     Without a run it does nothing.
@@ -351,8 +351,8 @@ def register_average(average: Any) -> None:
     ----------
     average
         An object with `state_dict` and `load_state_dict`, such as an `AveragedModel`. The numbers among its attributes
-        travel too, such as the counter of a warm-up. It may also be a dictionary or list of such objects, tensors and
-        numbers.
+        are sent too, such as the counter of a warm-up. It may also be a dictionary or list of such objects, tensors
+        and numbers.
 
     Raises
     ------
@@ -430,8 +430,9 @@ def weight(count: float | torch.Tensor) -> None:
 
     Call it before `backward()`.
 
-    Exact steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run it does
-    nothing. A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is compiled.
+    Synchronous steps then weight each worker's gradient by its tokens, and exchange after every batch. Without a run
+    it does nothing. A loss that is just PyTorch's `cross_entropy` or `nll_loss` needs no such call, unless it is
+    compiled.
 
     Raises
     ------
@@ -443,7 +444,8 @@ def weight(count: float | torch.Tensor) -> None:
     >>> labels = torch.tensor([[5, 2, -100], [7, -100, -100]])
     >>> weight((labels != -100).sum())
     """
-    if in_run() and (step := current().step):
+    step = current().step if in_run() else None
+    if step:
         if not 0 <= (count := float(count)) < float("inf"):
             raise InvalidArgument(f"paceline.weight() got {count}", "give the number of tokens in this worker's batch")
         current().recorder.weigh(count)
@@ -474,8 +476,8 @@ def should_step() -> bool:
     return (_script.window is None or _script.window.is_complete()) and (not in_run() or current().should_step())
 
 
-def log(metrics: Mapping[str, Any]) -> None:
-    """Records metrics for the run's page, TensorBoard and Prometheus. Without a run it only checks them.
+def log(metrics: Mapping[str, SupportsFloat]) -> None:
+    """Records metrics for the dashboard, TensorBoard and Prometheus. Without a run it only checks them.
 
     Call it on every worker, before or after `optimizer.step()`, in each step or in some. The run shows the mean over
     all workers. Each value weighs the samples of the batch that this worker has now, or its tokens after `weight`. So
@@ -513,8 +515,9 @@ def epoch_loss(alone: float | torch.Tensor) -> float:
     Call it after the loop over the loader. It never waits.
 
     That is the mean of the losses on which the script has called `backward()`, weighted by the samples of their
-    batches. The losses of one optimizer step add up. With exact steps all workers get the same number, so a scheduler
-    or an early stop may follow it. With merges or under `--sync`, each worker gets an estimate from its own samples.
+    batches. The losses of one optimizer step add up. With synchronous steps all workers get the same value, so a
+    scheduler or early stopping may follow it. With local SGD or under `--sync`, each worker gets an estimate from its
+    own samples.
 
     Parameters
     ----------
@@ -564,7 +567,7 @@ def in_run() -> bool:
 
 
 def rank() -> int:
-    """Returns this worker's number, from 0.
+    """Returns this worker's rank, from 0.
 
     A shared `IterableDataset` gets 0, because all workers read the same stream.
     """
@@ -581,7 +584,8 @@ def size() -> int:
     if time.monotonic() > _script.size_time + 1:
         with contextlib.suppress(Unavailable):
             known = status()
-            _script.size = sum(worker["state"] != "out" for worker in known["workers"]) + known.get("other_workers", 0)
+            present = [worker for worker in known["workers"] if worker["state"] != "out"]
+            _script.size = len(present) + known.get("other_workers", 0)
         _script.size_time = time.monotonic()
     return _script.size or environment.settings.size  # The status counts no worker before training begins.
 
@@ -599,7 +603,7 @@ def is_main() -> bool:
 def steps() -> int:
     """Returns how many optimizer steps the run has made. Use it for your own schedules and limits.
 
-    Under a policy, and after this worker has joined or sat out, it may jump. So compare with `>=` and not with `==`.
+    Under a policy, and after this worker has joined or been idle, it may jump. So compare with `>=` and not with `==`.
 
     The count includes the steps before `paceline run --resume`, and those of a checkpoint that Accelerate's
     `load_state`, a `Trainer` or Lightning has loaded. If a plain loop loads a checkpoint by itself, add that

@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import pathlib
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from paceline import _compat, _patches
 from paceline._adapters import saved_steps
 from paceline._base import saved_folders, saving
 from paceline._data.order import length_of
 from paceline._step.session import current
+
+if TYPE_CHECKING:
+    import torch
+    from accelerate import Accelerator, PartialState
+    from accelerate.data_loader import DataLoaderShard
+    from lightning import Fabric
+
+
+_Path = str | os.PathLike[str]
 
 
 def _is_main(_: object = None) -> bool:
@@ -24,24 +34,31 @@ def is_local_main(_: object = None) -> bool:
 
     That is the main worker, or on other machines the first worker.
     """
-    if (board := saving.board()) and not board.has_main:
+    board = saving.board()
+    if board and not board.has_main:
         return current().settings.local == 0 and not current().cursor.is_behind
     return _is_main()
 
 
 def _await_main(purpose: str) -> None:
-    if board := saving.board():
-        board.meet(purpose, current().moment)
-        if (local := saving.local_board()) and (local.is_main or not board.has_main) and not current().step:
-            local.meet(purpose, current().moment)
+    board = saving.board()
+    if not board:
+        return
+    board.meet(purpose, current().moment)
+    local_board = saving.local_board()
+    if not local_board:
+        return
+    acts_for_machine = local_board.is_main or not board.has_main
+    if acts_for_machine and not current().step:
+        local_board.meet(purpose, current().moment)
 
 
-def follow_main_worker(state: Any) -> None:
+def follow_main_worker(state: type[PartialState]) -> None:
     """Changes Accelerate's `PartialState`, so that one worker writes files, and the others of its machine wait for
     them.
     """
 
-    def only_if(_: object, is_chosen: Callable[[], bool], function: Callable[..., Any]) -> Callable[..., Any]:
+    def only_if(_: object, is_chosen: Callable[[], bool], function: Callable[..., object]) -> Callable[..., object]:
         return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs) if is_chosen() else None)
 
     for process, is_chosen in (("main_process", _is_main), ("local_main_process", is_local_main)):
@@ -50,15 +67,17 @@ def follow_main_worker(state: Any) -> None:
     _patches.ACCELERATE.replace(state, "wait_for_everyone", lambda _: _await_main("its files"))
 
 
-def follow_main_worker_in_fabric(fabric: Any) -> None:
+def follow_main_worker_in_fabric(fabric: Fabric) -> None:
     """Does the same for a Lightning `Fabric`.
 
     Its ranks stay 0, so seeds that a script derives from them are those of one machine.
     """
 
-    def save_checkpoint(_: object, usual: Callable[..., None], path: Any, *args: Any, **kwargs: Any) -> None:
+    def save_checkpoint(
+        _: object, original: Callable[..., None], path: _Path, *args: object, **kwargs: object
+    ) -> None:
         saved_folders.note_file(path)  # Fabric gives `torch.save` only a buffer.
-        usual(path, *args, **kwargs)
+        original(path, *args, **kwargs)
 
     _patches.FABRIC.override(
         fabric.strategy, "save_checkpoint", functools.partialmethod(save_checkpoint, fabric.strategy.save_checkpoint)
@@ -71,14 +90,20 @@ def follow_main_worker_in_fabric(fabric: Any) -> None:
     )
 
 
-def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
+def save_state(
+    original: Callable[..., _Path],
+    accelerator: Accelerator,
+    output_dir: _Path | None = None,
+    *args: object,
+    **kwargs: object,
+) -> _Path | None:
     """Only the main worker saves, and the others wait for it.
 
     Accelerate would refuse a folder that the main worker has made already.
     """
     project = accelerator.project_configuration
     if _is_main():
-        output_dir = usual(accelerator, output_dir, *args, **kwargs)
+        output_dir = original(accelerator, output_dir, *args, **kwargs)
         saved_steps.write(pathlib.Path(output_dir), current())
     else:
         if project.automatic_checkpoint_naming:
@@ -90,13 +115,24 @@ def save_state(usual: Callable[..., Any], accelerator: Any, output_dir: Any = No
 
 
 def save_model(
-    usual: Callable[..., None], accelerator: Any, model: Any, save_directory: Any, *args: Any, **kwargs: Any
+    original: Callable[..., None],
+    accelerator: Accelerator,
+    model: torch.nn.Module,
+    save_directory: _Path,
+    *args: object,
+    **kwargs: object,
 ) -> None:
-    usual(accelerator, model, save_directory, *args, **kwargs)
+    original(accelerator, model, save_directory, *args, **kwargs)
     saved_folders.note_folder(save_directory)
 
 
-def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = None, *args: Any, **kwargs: Any) -> Any:
+def load_state(
+    original: Callable[..., object],
+    accelerator: Accelerator,
+    input_dir: _Path | None = None,
+    *args: object,
+    **kwargs: object,
+) -> object:
     """Only the first machine needs the folder, unless it has objects of `register_for_checkpointing`, which no replica
     has.
     """
@@ -105,18 +141,20 @@ def load_state(usual: Callable[..., Any], accelerator: Any, input_dir: Any = Non
         return None
     chosen: list[str] = []  # Without `input_dir`, Accelerate chooses the folder.
     with accelerator.register_load_state_pre_hook(lambda _, path: chosen.append(path)):
-        result = usual(accelerator, input_dir, *args, **kwargs)
+        result = original(accelerator, input_dir, *args, **kwargs)
     saved_steps.resume(pathlib.Path(chosen[0]), accelerator, current())
     return result
 
 
-def skip_first_batches(usual: Callable[..., Any], dataloader: Any, num_batches: int = 0) -> Any:
+def skip_first_batches(
+    original: Callable[..., DataLoaderShard], dataloader: DataLoaderShard, num_batches: int = 0
+) -> DataLoaderShard:
     """A script that resumes trains the rest of an epoch from a new loader.
 
     A new loader begins a new training, which the servers do not allow. So under a policy the run starts inside the old
     loader's epoch.
     """
-    rest, session = usual(dataloader, num_batches), current()
+    rest, session = original(dataloader, num_batches), current()
     if (
         session.settings.policy
         and not session.has_joined
@@ -133,16 +171,20 @@ def skip_first_batches(usual: Callable[..., Any], dataloader: Any, num_batches: 
     return rest
 
 
-def patch_accumulation(kind: type, has_micro_batches: bool) -> None:
+def patch_accumulation(kind: type[Accelerator], has_micro_batches: bool) -> None:
     """After `Accelerator.accumulate`, `sync_gradients` says whether the step counts.
 
     Scripts count steps and average weights by it.
     """
 
     @contextlib.contextmanager
-    def accumulate(usual: Callable[..., Any], accelerator: Any, *models: Any) -> Iterator[None]:
+    def accumulate(
+        original: Callable[..., contextlib.AbstractContextManager[None]],
+        accelerator: Accelerator,
+        *models: torch.nn.Module,
+    ) -> Iterator[None]:
         step = current().step
-        with usual(accelerator, *models):
+        with original(accelerator, *models):
             if step and has_micro_batches:
                 current().follow_windows()
                 current().counters.on_framework_window()

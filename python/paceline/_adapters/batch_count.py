@@ -73,9 +73,9 @@ class BatchCount:
         if length % period and 0 < missed <= _MAX_DUMMIES and self._steps_at_end is None:
             return missed
         end = count + len(window.iterations)
-        if missed < 0 and (
-            (length % period and count < length <= end) or (end > length and self._steps_past_end is None)
-        ):
+        covers_short_end = length % period != 0 and count < length <= end
+        passes_end_first = end > length and self._steps_past_end is None
+        if missed < 0 and (covers_short_end or passes_end_first):
             return missed % period or period
         is_last = position >= length - length % period
         return (missed - length if is_last and self._steps_at_end else missed) % period

@@ -1,5 +1,5 @@
-"""Carries what a framework has decided from one main worker to the next: its best model, its patience and the state of
-its callbacks.
+"""Carries what a framework has decided from one main worker to the next: its best model, its early stopping
+and the state of its callbacks.
 
 The main worker makes a record after each evaluation or save, and every replica keeps the newest one. A record never
 goes back with the weights, because the files on disk do not. The evaluation that ends a training leaves the entries of
@@ -37,7 +37,7 @@ class Decider:
     folder: str
     path_keys: tuple[str, ...] = ()  # Keys of the state below which each text is a path.
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         raise NotImplementedError
 
     def load_state_dict(self, values: dict[str, Any]) -> None:
@@ -63,7 +63,7 @@ class Decisions:
         self.events: Callable[[], list[str]] = list  # Source of `Record.events`.
         self._own: Record | None = None  # Last record that this process has made.
         self._applied: object = None
-        self._lost: dict[str, dict[str, Any]] = {}  # Best models that this machine lacks, by decider.
+        self._lost: dict[str, dict[str, object]] = {}  # Best models that this machine lacks, by decider.
 
     @property
     def record(self) -> Record | None:
@@ -97,13 +97,14 @@ class Decisions:
         """
         cursor, record, is_main = self._session.cursor, self.record, self._session.settings.is_main_now
         self.leads = is_main
-        if (
-            record is None
-            or record is self._own
-            or self._applied == (key := (is_main and record.position, cursor.restores))
-        ):
+        if record is None or record is self._own:
             return
-        is_ahead = (cursor.progress.step - cursor.is_at_sync_step, cursor.epoch) < (record.step, record.epochs)
+        key = (is_main and record.position, cursor.restores)
+        if self._applied == key:
+            return
+        # At a sync step, this loop has not evaluated or saved the last step yet.
+        finished_steps = cursor.progress.step - 1 if cursor.is_at_sync_step else cursor.progress.step
+        is_ahead = (finished_steps, cursor.epoch) < (record.step, record.epochs)
         if is_ahead and not cursor.is_done:
             self.leads = False
             return
@@ -143,13 +144,14 @@ class Decisions:
                 with contextlib.suppress(Exception):  # Values from a peer can make a callback raise anything.
                     self._apply(name, decider, self.record.ending[name], keeps_best=True)
 
-    def _still_lost(self, name: str, decider: Decider) -> dict[str, Any] | None:
-        return best if (best := self._lost.get(name)) and best.get("metric") == decider.best()[0] else None
+    def _still_lost(self, name: str, decider: Decider) -> dict[str, object] | None:
+        best = self._lost.get(name)
+        return best if best and best.get("metric") == decider.best()[0] else None
 
-    def _entries(self) -> dict[str, Any]:
+    def _entries(self) -> dict[str, dict[str, object]]:
         return {name: self._entry(name, decider) for name, decider in self.deciders.items()}
 
-    def _entry(self, name: str, decider: Decider) -> dict[str, Any]:
+    def _entry(self, name: str, decider: Decider) -> dict[str, object]:
         best, (metric, path) = self._still_lost(name, decider), decider.best()
         if path and not best:
             best = {
@@ -193,8 +195,9 @@ class Decisions:
         if self._lost.pop(name, None) or changed:
             # `_relocate` has checked them.
             decider.load_state_dict(state.fill_in(values, own, "the state", takes_texts=True))
+        best = entry["best"]
         # An earlier run may have left a file of the same name.
-        if (best := entry["best"]) and not (keeps_best and _checksum(decider.best()[1] or "") == best["checksum"]):
+        if best and not (keeps_best and _checksum(decider.best()[1] or "") == best["checksum"]):
             self._lost[name] = dict(best)
             decider.hide_best()
 

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Collection, Mapping, Sequence
 
 _PLANS = 16  # A plan lasts for one in this number of the open batches.
-_PATIENCE = 2  # A batch is overdue after this multiple of its expected time.
+_OVERDUE_FACTOR = 2  # A batch is overdue after this multiple of its expected time.
 _MARGIN = 1.05  # Factor for a helper's time. If two workers would finish together, the main worker needs no message.
 _DECAY = 0.9
 
@@ -39,9 +39,12 @@ class Schedule:
 
     Helpers work from the far end.
 
-    Invariants: (1) a helper gets a batch only if it would finish it before the main worker; (2) the main worker waits for a batch
-    no longer than it would need for it; (3) two workers have the same batch only if the first one is overdue or too
-    slow. `slowness` has each helper's time over that of the main worker. It serves until the helper's first result.
+    Invariants:
+      (1) A helper gets a batch only if it would finish it before the main worker.
+      (2) The main worker waits for a batch no longer than it would need for it.
+      (3) Two workers have the same batch only if the first one is overdue or too slow.
+
+    `slowness` has each helper's time over that of the main worker. It serves until the helper's first result.
     """
 
     def __init__(self, costs: Sequence[float], slowness: Mapping[int, float]) -> None:
@@ -102,7 +105,7 @@ class Schedule:
         if not (helper := self._owner(batch)):
             return now
         seconds = sum(self._seconds(helper, task) for task in helper.tasks)
-        return min(now + self.own_seconds(batch), helper.began + _PATIENCE * seconds)
+        return min(now + self.own_seconds(batch), helper.began + _OVERDUE_FACTOR * seconds)
 
     def _keep_first_tasks(self, batch: int, now: float) -> dict[int, float]:
         """Takes back the tasks that have not begun, or that come too late.
@@ -113,15 +116,16 @@ class Schedule:
         for rank, helper in self._helpers.items():
             del helper.tasks[1:]
             seconds = sum(self._seconds(helper, task) for task in helper.tasks)
-            if helper.tasks and now >= helper.began + _PATIENCE * seconds:
+            if helper.tasks and now >= helper.began + _OVERDUE_FACTOR * seconds:
                 continue  # It keeps its task. The result shows that it is back.
-            if helper.tasks and helper.began + seconds < now + sum(
-                map(self.own_seconds, range(batch, helper.tasks[0] + 1))
-            ):
+            if helper.tasks and helper.began + seconds < now + self._own_seconds_until(batch, helper.tasks[0]):
                 free[rank] = max(now, helper.began + seconds)
             else:
                 helper.tasks, helper.began, free[rank] = [], now, now
         return free
+
+    def _own_seconds_until(self, first: int, last: int) -> float:
+        return sum(map(self.own_seconds, range(first, last + 1)))
 
     def _owner(self, batch: int) -> _Helper | None:
         owners = (helper for helper in self._helpers.values() if batch in helper.tasks[:1] + helper.tasks[-1:])

@@ -69,7 +69,7 @@ class Feeder:
     def __init__(
         self,
         session: Session,
-        loader: DataLoader[Any] | None,
+        loader: DataLoader[object] | None,
         accumulation: int,
         limit: int | None = None,
         is_manual: bool = False,
@@ -155,7 +155,8 @@ class Feeder:
         """Waits for the first window of the next epoch. Afterwards `session.cursor.epoch` is the true one."""
         session = self.session
         if self._start and self.is_main:
-            self.decisions.publish(session.progress.step, session.cursor.epoch + self.is_shared)
+            epochs = session.cursor.epoch + 1 if self.is_shared else session.cursor.epoch
+            self.decisions.publish(session.progress.step, epochs)
         self._start = self._start or (session.progress.step, session.progress.epoch)
         if not self.is_shared:
             if session.cursor.epoch < 0:
@@ -193,7 +194,10 @@ class Feeder:
             self._enter_epoch()
             self._is_ahead = True
         with session.expecting(has_decisions):
-            session.backend.await_next_training() if ends_training else session.await_window()
+            if ends_training:
+                session.backend.await_next_training()
+            else:
+                session.await_window()
 
     def end_training(self) -> None:
         """Ends a training. All workers but the main one wait here.
@@ -231,7 +235,8 @@ class Feeder:
             session.replica.next_own_step + 1, progress.epoch_start + setup.epoch_steps, setup.last_step or ENDLESS
         )
         steps = range(progress.step + 1, end)
-        if sum(step in self._steps_after(step - 1) for step in steps) > 1:
+        sync_steps = [step for step in steps if step in self._steps_after(step - 1)]
+        if len(sync_steps) > 1:
             text = (
                 "the main worker has validated or saved the same model for several steps, "
                 "because other workers have made them"
@@ -243,7 +248,7 @@ class Feeder:
             session.replica.skip_to(step)
             yield step
 
-    def next_work(self, own_data: Iterator[Any], redo_validation: Callable[[bool], bool]) -> Work | None:
+    def next_work(self, own_data: Iterator[object], redo_validation: Callable[[bool], bool]) -> Work | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
         It reads `own_data` only if no loader is shared. If the last main worker was lost during a validation, it calls
@@ -258,25 +263,20 @@ class Feeder:
         self.before_window()
         decisions.follow()
         lacks_own_record = decisions.record is None or decisions.is_foreign
-        if (
-            self.is_main
-            and lacks_own_record
-            and not (window and window.is_dry_run)
-            and not self._take_over(redo_validation)
-        ):
-            return None
+        is_dry_run = window is not None and window.is_dry_run
+        if self.is_main and lacks_own_record and not is_dry_run:
+            if not self._take_over(redo_validation):
+                return None
         if window is None:
             return None
         if window.counts and window.step not in self._costs_sent:
             self._send_costs()
-        if self.is_shared:
-            batches, shares = list(map(session.read, window.iterations)), [one.weight for one in window.iterations]
-            return Work(window, window.iterations, batches, window.accumulation(session.setup), shares)
-        iterations = [
-            Iteration(None, window.weight, number == len(batches), window.iterations[-1].updates)
-            for number in range(1, len(batches) + 1)
-        ]
-        return Work(window, iterations, batches, len(batches), [1.0] * len(batches))
+        return self._shared_work(window) if self.is_shared else _own_work(window, batches)
+
+    def _shared_work(self, window: Window) -> Work:
+        batches = list(map(self.session.read, window.iterations))
+        shares = [iteration.weight for iteration in window.iterations]
+        return Work(window, window.iterations, batches, window.accumulation(self.session.setup), shares)
 
     @clock.overhead
     def _send_costs(self) -> None:
@@ -322,19 +322,28 @@ class Feeder:
         return True
 
 
+def _own_work(window: Window, batches: list[object]) -> Work:
+    """Returns a window of whole batches from this worker's own data. Only the last one exchanges the gradient."""
+    iterations = [
+        Iteration(None, window.weight, exchanges=number == len(batches), updates=window.iterations[-1].updates)
+        for number in range(1, len(batches) + 1)
+    ]
+    return Work(window, iterations, batches, len(batches), [1.0] * len(batches))
+
+
 def next_multiple(count: int, period: int) -> int:
     return (count // period + 1) * period
 
 
-def start_lazily(loader: DataLoader[Any], skips_first: bool = False) -> None:
+def start_lazily(loader: DataLoader[object], skips_first: bool = False) -> None:
     """Makes `iter(loader)` do nothing until the first batch is read.
 
     A framework calls `iter` on a loader that the session reads instead. That must start no processes, and draw no
     random numbers. With `skips_first` the first loop is empty, because Lightning reads a batch of a stream ahead.
     """
-    start, loops = type(loader).__iter__, itertools.count(not skips_first)
+    start, loops = type(loader).__iter__, itertools.count(0 if skips_first else 1)
 
-    def batches(self: DataLoader[Any]) -> Iterator[Any]:
+    def batches(self: DataLoader[object]) -> Iterator[object]:
         yield from start(self)
 
     _patches.LOADER.override(loader, "__iter__", lambda self: batches(self) if next(loops) else iter(()))

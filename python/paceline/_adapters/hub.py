@@ -9,7 +9,6 @@ import contextvars
 import inspect
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any
 
 from paceline import _patches
 from paceline._base import environment, saved_folders
@@ -40,9 +39,9 @@ def muted() -> Iterator[None]:
 def restrict_to_main() -> None:
     """Makes `save_pretrained` and `push_to_hub` do nothing on other workers."""
 
-    def on_main(usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    def on_main(original: Callable[..., object], *args: object, **kwargs: object) -> object:
         is_main = not environment.settings or environment.settings.is_main_now
-        return usual(*args, **kwargs) if is_main and not _is_muted.get() else None
+        return original(*args, **kwargs) if is_main and not _is_muted.get() else None
 
     _wrap(on_main, ["save_pretrained", "push_to_hub"], _restricted)
 
@@ -50,15 +49,15 @@ def restrict_to_main() -> None:
 def note_saves() -> None:
     """Makes `save_pretrained` add its folder to `saved_folders`."""
 
-    def save(usual: Callable[..., Any], owner: object, /, *args: Any, **kwargs: Any) -> Any:
-        result = usual(owner, *args, **kwargs)
+    def save(original: Callable[..., object], owner: object, /, *args: object, **kwargs: object) -> object:
+        result = original(owner, *args, **kwargs)
         saved_folders.note_folder(args[0] if args else kwargs.get("save_directory", kwargs.get("path")))
         return result
 
     _wrap(save, ["save_pretrained"], _watched)
 
 
-def _wrap(wrapper: Callable[..., Any], names: list[str], done: set[type]) -> None:
+def _wrap(wrapper: Callable[..., object], names: list[str], done: set[type]) -> None:
     """Wraps these methods in the imported `_BASES` and their subclasses, except in the classes that are `done`."""
     kinds = [base for module, name in _BASES if (base := getattr(sys.modules.get(module), name, None))]
     for kind in kinds:

@@ -2,10 +2,11 @@
 
 Two rules do that, for Lightning's callbacks and for the script's own:
 
-1. Each worker runs `on_train_epoch_start` for every epoch, in order, before it loads a replica that has passed this point. These hooks
-   make what no replica can bring, such as unfrozen layers, further groups of parameters, or another scheduler.
-2. The entries of a callback's `state_dict()` that these hooks or the training batches change belong to the replica. All other entries
-   are decisions, which come with the main worker's record (`decisions.py`).
+1. Each worker runs `on_train_epoch_start` for every epoch, in order, before it loads a replica that has passed this
+   point. These hooks make what no replica can bring, such as unfrozen layers, further groups of parameters, or
+   another scheduler.
+2. The entries of a callback's `state_dict()` that these hooks or the training batches change belong to the replica.
+   All other entries are decisions, which come with the main worker's record (`decisions.py`).
 
 `refuse_unsupported` names the callbacks of Lightning for which these rules are not enough.
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import pathlib
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import torch
 
@@ -28,8 +29,12 @@ from paceline._state.replica import Progress
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument
 
+if TYPE_CHECKING:
+    from lightning.pytorch import Callback, Trainer
+    from torch.optim.lr_scheduler import LRScheduler
 
-def refuse_unsupported(trainer: Any, is_lockstep: bool) -> None:
+
+def refuse_unsupported(trainer: Trainer, is_lockstep: bool) -> None:
     """Raises InvalidArgument for a callback that would fail later, or would change the result in silence."""
     refuse_spike_detection(trainer.callbacks)
     has_batch_norm = any(isinstance(layer, _compat.BatchNorm) for layer in trainer.lightning_module.modules())
@@ -84,10 +89,10 @@ def _is(callback: object, name: str) -> bool:
 class _State(Decider):
     """The `state_dict()` of one callback, divided by rule 2."""
 
-    def __init__(self, callback: Any, trainer: Any) -> None:
+    def __init__(self, callback: Callback, trainer: Trainer) -> None:
         self._callback = callback
-        self._trained: set[Any] = set()  # Keys that belong to the replica.
-        self._checksums: dict[Any, int] = {}  # Of the other entries, at the last `compare`.
+        self._trained: set[str] = set()  # Keys that belong to the replica.
+        self._checksums: dict[str, int] = {}  # Of the other entries, at the last `compare`.
         owners = (callback, trainer.checkpoint_callback)
         self.folder = str(next(filter(None, (getattr(owner, "dirpath", None) for owner in owners)), "checkpoints"))
         # By default each process saves in NAME/VERSION/checkpoints, with a new version of its logger.
@@ -99,35 +104,33 @@ class _State(Decider):
         ):
             self.folder = self.folder.rsplit("/", 2)[0]
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         return dict(self._callback.state_dict())
 
-    def load_state_dict(self, values: dict[str, Any]) -> None:
+    def load_state_dict(self, values: dict[str, object]) -> None:
         """Takes a record's entries. The record may be older than the replica."""
         self._load(values | self.trained_entries())
 
     def compare(self, has_trained: bool) -> None:
         """With `has_trained`, only the hooks of rule 2 have run since the last call."""
         entries = self.state_dict()
-        before, self._checksums = (
-            self._checksums,
-            {key: state.checksum(entries[key]) for key in entries.keys() - self._trained},
-        )
+        before = self._checksums
+        self._checksums = {key: state.checksum(entries[key]) for key in entries.keys() - self._trained}
         if has_trained:
             self._trained.update(key for key, checksum in self._checksums.items() if checksum != before.get(key))
 
-    def trained_entries(self) -> dict[str, Any]:
+    def trained_entries(self) -> dict[str, object]:
         self.compare(has_trained=True)
         return {key: value for key, value in self.state_dict().items() if key in self._trained}
 
-    def load_trained_entries(self, received: dict[str, Any]) -> None:
+    def load_trained_entries(self, received: dict[str, object]) -> None:
         if received:
             self.compare(has_trained=True)
             own = self.state_dict()
             self._load(own | state.fill_in(received, own, "the state"))
             self._trained.update(received)
 
-    def _load(self, values: dict[str, Any]) -> None:
+    def _load(self, values: dict[str, object]) -> None:
         self._callback.load_state_dict(values)
         self.compare(has_trained=False)
 
@@ -140,10 +143,10 @@ class _Checkpoints(_State):
 
     path_keys = ("best_model_path", "kth_best_model_path", "last_model_path", "best_k_models")
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         return super().state_dict() | {"dirpath": None}
 
-    def load_state_dict(self, values: dict[str, Any]) -> None:
+    def load_state_dict(self, values: dict[str, object]) -> None:
         self._callback.load_state_dict(values | {"dirpath": self._callback.dirpath})
 
     def best(self) -> tuple[float | None, str | None]:
@@ -159,7 +162,7 @@ class Callbacks:
 
     def __init__(
         self,
-        trainer: Any,
+        trainer: Trainer,
         session: Session,
         decisions: Decisions,
         start_epoch: Callable[[int], None],
@@ -180,10 +183,9 @@ class Callbacks:
                 if _is(callback, "ModelCheckpoint"):
                     decisions.add(name, _Checkpoints(callback, trainer))
                 else:
-                    own = self._states[f"{name} {number}" if name in self._states else name] = _State(
-                        callback, trainer
-                    )
-                    decisions.add(name, own)
+                    key = f"{name} {number}" if name in self._states else name
+                    self._states[key] = _State(callback, trainer)
+                    decisions.add(name, self._states[key])
         self.begin_training_hooks()
 
     # ---- rule 1 ----
@@ -229,7 +231,7 @@ class Callbacks:
                 )
                 self._session.backend.report(Effect.UNCHECKED, "skipped_epoch", text)
 
-    def _schedulers(self) -> list[Any]:
+    def _schedulers(self) -> list[LRScheduler]:
         return [config.scheduler for config in self._trainer.lr_scheduler_configs]
 
     def _checksum(self) -> int:
@@ -268,7 +270,7 @@ class Callbacks:
 
     # ---- the replica calls these ----
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         return {
             "started": min(self._started, self._session.progress.epoch + 1),
             "states": {name: own.trained_entries() for name, own in self._states.items()},
@@ -299,4 +301,5 @@ class Callbacks:
 
 def _has_state(callback: object) -> bool:
     """Says whether it overrides the empty `state_dict` of Lightning's base class."""
-    return sum("state_dict" in vars(kind) for kind in type(callback).__mro__) > 1
+    definers = [kind for kind in type(callback).__mro__ if "state_dict" in vars(kind)]
+    return len(definers) > 1

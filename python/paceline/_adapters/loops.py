@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import operator
 from collections.abc import Callable, Generator, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import torch
 from torch.optim import Optimizer
@@ -28,6 +28,10 @@ from paceline._step.session import Session
 from paceline._step.step import Step
 from paceline._step.window import Window
 from paceline.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from accelerate.data_loader import DataLoaderShard
+
 
 _UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
@@ -48,7 +52,8 @@ class _UntrainedLoopWatch:
     def add(self, step: Step, one: Iteration) -> None:
         self._has_trained |= step.has_trained
         self._batches += 1
-        self._whole_batches += step.window.counts and one.weight == 1
+        if step.window.counts and one.weight == 1:
+            self._whole_batches += 1
 
     def end(self, is_early: bool) -> None:
         """Raises an error if nothing is trained yet.
@@ -56,26 +61,24 @@ class _UntrainedLoopWatch:
         Later, or if the loop has read only a few batches, it reports a difference.
         """
         session = self._session
-        has_seen_all = self._whole_batches == self._batches and (
-            is_early or self._batches == session.setup.epoch_batches
-        )
-        if (
-            self._has_trained
-            or session.has_trained
-            or has_seen_all
-            or session.cursor.is_behind
-            or not session.components.optimizers
-        ):
+        if self._has_trained or session.has_trained:
             return
-        if (
-            not is_early
-            and session.progress.updates <= session.progress.run_start
-            and not session.setup.phase.training
-        ):
+        if self._has_seen_all(is_early):
+            return
+        if session.cursor.is_behind or not session.components.optimizers:  # No training is expected then.
+            return
+        is_untrained = session.progress.updates <= session.progress.run_start and not session.setup.phase.training
+        if is_untrained and not is_early:
             raise InvalidArgument(
                 _UNTRAINED, f"{_NO_GRAD}. If the loop skips short batches, use drop_last=True instead"
             )
         session.backend.report(Effect.DIFFERENCE, "untrained_loop", f"{_UNTRAINED}. {_NO_GRAD}")
+
+    def _has_seen_all(self, is_early: bool) -> bool:
+        """Says whether the loop has got the same batches as it would alone."""
+        if self._whole_batches != self._batches:
+            return False
+        return is_early or self._batches == self._session.setup.epoch_batches
 
 
 class LoaderLoop:
@@ -105,8 +108,8 @@ class LoaderLoop:
                 )
             index = skipped // accumulation
             session.start_at(max(index, session.progress.step), epoch=0, index=index)
-        if inner is loader and isinstance(order := session.setup.order, Order):
-            order.watch_set_epoch(session.cleanup)
+        if inner is loader and isinstance(session.setup.order, Order):
+            session.setup.order.watch_set_epoch(session.cleanup)
         self._accumulation = accumulation
         self._count = BatchCount(accumulation)
         self._has_one_backward = True  # Whether each iteration of the last window has had one backward pass.
@@ -118,7 +121,7 @@ class LoaderLoop:
                 _patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
             )
         whole = type(loader).__iter__
-        parts: Callable[[], Iterator[Any]] = (
+        parts: Callable[[], Iterator[object]] = (
             self._batches if inner is loader else lambda: self._accelerated_batches(loader)
         )
         # Without gradients the script evaluates on its training data, and needs all of it.
@@ -127,7 +130,7 @@ class LoaderLoop:
         )
         session.cleanup.callback(undo)
 
-    def _batches(self) -> Generator[Any, None, None]:
+    def _batches(self) -> Generator[object, None, None]:
         session = self._session
         loop = self._loop = object()
         watch = _UntrainedLoopWatch(session)
@@ -202,9 +205,8 @@ class LoaderLoop:
         `BatchCount` explains why.
         """
         session = self._session
-        if dummies := self._count.dummies_before(
-            window, session.progress, self._stream_length or session.setup.epoch_batches
-        ):
+        length = self._stream_length or session.setup.epoch_batches
+        if dummies := self._count.dummies_before(window, session.progress, length):
             return session.dummy_window(min(dummies, self._accumulation))
         if session.step and self._count.steps_too_often(window):
             if (
@@ -221,14 +223,14 @@ class LoaderLoop:
     def _advise(self) -> None:
         session, setup, division = self._session, self._session.setup, self._session.setup.division
         accumulation = division.accumulation * session.progress.period
-        least = max(division.min_samples, session.cursor.rule.multiple, session.cursor.rule.min_part)
-        is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * least
+        min_samples = max(division.min_samples, session.cursor.rule.multiple, session.cursor.rule.min_part)
+        is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * min_samples
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
         if accumulation > 1 and is_slow and advice.caller == "script" and not setup.settings.policy:
             self._is_advised = True
-            text = f"the workers would be faster if they shared the {accumulation} batches of a step. That needs `if "
-            text += "paceline.should_step():`, and "
-            text += (
+            text = (
+                f"the workers would be faster if they shared the {accumulation} batches of a step. "
+                "That needs `if paceline.should_step():`, and "
                 f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
             )
             session.backend.report(Effect.NOTE, "should_step", text)
@@ -267,7 +269,7 @@ class LoaderLoop:
         else:
             self._begin(epoch)
 
-    def _accelerated_batches(self, loader: Any) -> Iterator[Any]:
+    def _accelerated_batches(self, loader: DataLoaderShard) -> Iterator[object]:
         """Does what Accelerate's loader does: it moves batches to the device, and ends the accumulation with the
         epoch.
         """
@@ -290,7 +292,8 @@ class LoaderLoop:
                     )
                     loader.end_of_dataloader = ends_early and session.step.ends_window
                     yield batch if device is None else send_to_device(batch, device)
-            loader.iteration += session.setup.stream is not None
+            if session.setup.stream is not None:
+                loader.iteration += 1
         finally:
             loader.end()
 

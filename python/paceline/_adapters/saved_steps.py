@@ -16,6 +16,7 @@ import re
 import sys
 import weakref
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from torch.optim import Optimizer
 
@@ -23,10 +24,14 @@ from paceline import _compat
 from paceline._base.process import logger
 from paceline._step.session import Session
 
+if TYPE_CHECKING:
+    from accelerate import Accelerator
+
+
 _FILE = "paceline.json"
 _MAX_JSON_BYTES = 1 << 16
 
-_accelerators: weakref.WeakSet[object] = weakref.WeakSet()
+_accelerators: weakref.WeakSet[Accelerator] = weakref.WeakSet()
 
 
 def write(folder: pathlib.Path, session: Session) -> None:
@@ -50,7 +55,7 @@ def _steps_named_in(folder: pathlib.Path) -> Iterator[int]:
             yield from map(int, re.findall(rb'step\w*":\s*(\d+)', path.read_bytes()))
 
 
-def resume(folder: pathlib.Path, accelerator: object, session: Session) -> None:
+def resume(folder: pathlib.Path, accelerator: Accelerator, session: Session) -> None:
     """Counts on from the state that Accelerate has loaded. A script may have saved that state without a run."""
     try:
         counts = json.loads((folder / _FILE).read_text())
@@ -96,7 +101,17 @@ def prepared_alone() -> tuple[list[Optimizer], list[object]]:
     Without a run, Paceline has no hook that would tell it.
     """
     accelerate = sys.modules.get("accelerate")
-    if accelerate and accelerate.state.is_initialized() and not _accelerators:  # The search takes a tenth of a second.
-        _accelerators.update(one for one in gc.get_objects() if issubclass(type(one), accelerate.Accelerator))
-    found = (_compat.optimizers_and_schedulers_of(accelerator) for accelerator in _accelerators)
-    return next((prepared for prepared in found if prepared[0]), ([], []))
+    if accelerate and accelerate.state.is_initialized() and not _accelerators:
+        _find_accelerators(accelerate.Accelerator)
+    for accelerator in _accelerators:
+        optimizers, schedulers = _compat.optimizers_and_schedulers_of(accelerator)
+        if optimizers:
+            return optimizers, schedulers
+    return [], []
+
+
+def _find_accelerators(kind: type[Accelerator]) -> None:
+    """Searches all objects of the process, which takes a tenth of a second."""
+    for candidate in gc.get_objects():
+        if issubclass(type(candidate), kind):  # `isinstance` would run a proxy's `__class__` property.
+            _accelerators.add(candidate)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeGuard
 
 from paceline import _patches
 from paceline._base import environment
@@ -49,29 +49,30 @@ class _WandbRuns:
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Attaches when the script imports W&B. An import here would cost each script a second."""
-        others = (
-            finder
-            for finder in sys.meta_path
-            if name == "wandb" and finder is not self and hasattr(finder, "find_spec")
-        )
-        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
-        if spec and spec.loader:
-            _patches.IMPORTS.wrap(spec.loader, "exec_module", self._load)
-        return spec
+        if name != "wandb":
+            return None
+        for finder in sys.meta_path:
+            if finder is self or not hasattr(finder, "find_spec"):
+                continue
+            if spec := finder.find_spec(name, path, target):
+                if spec.loader:
+                    _patches.IMPORTS.wrap(spec.loader, "exec_module", self._load)
+                return spec
+        return None
 
     def attach(self, module: ModuleType) -> None:
         if module.__name__ == "wandb" and hasattr(module, "init"):  # W&B's folder of logs has the same name.
             _patches.WANDB.wrap(module, "init", self._init)
 
-    def _load(self, usual: Callable[[ModuleType], None], module: ModuleType) -> None:
-        usual(module)
+    def _load(self, original: Callable[[ModuleType], None], module: ModuleType) -> None:
+        original(module)
         self.attach(module)
 
-    def _init(self, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        call = inspect.signature(usual).bind(*args, **kwargs)
+    def _init(self, original: Callable[..., object], *args: object, **kwargs: object) -> object:
+        call = inspect.signature(original).bind(*args, **kwargs)
         arguments, more = call.arguments, call.arguments.get("settings") or {}
 
-        def chosen(argument: str, setting: str) -> Any:
+        def chosen(argument: str, setting: str) -> object:
             value = more.get(setting) if isinstance(more, dict) else getattr(more, setting, None)
             return arguments.get(argument) or value or os.environ.get(f"WANDB_{setting.upper()}")
 
@@ -86,15 +87,24 @@ class _WandbRuns:
                 arguments["id"] = self._run_id if number == 1 else f"{self._run_id}-{number}"
             if self._reports and not chosen("resume", "resume"):
                 arguments["resume"] = "allow"
-        return usual(*call.args, **call.kwargs)
+        return original(*call.args, **call.kwargs)
 
 
 def flatten(status: dict[str, Any]) -> dict[str, float]:
     """Returns the finite numbers of a status that describe the run as a whole."""
     values = {name: status.get(name) for name in ("step", "progress", "seconds_left", "speedup", "samples_per_second")}
-    values["workers"] = sum(worker["state"] != "out" for worker in status.get("workers") or ()) or None
+    values["workers"] = _count_workers(status) or None  # The status counts no worker before training begins.
     values |= status.get("metrics") or {}
-    return {name: value for name, value in values.items() if isinstance(value, (int, float)) and math.isfinite(value)}
+    return {name: value for name, value in values.items() if _is_finite(value)}
+
+
+def _count_workers(status: dict[str, Any]) -> int:
+    workers = status.get("workers") or ()
+    return len([worker for worker in workers if worker["state"] != "out"])
+
+
+def _is_finite(value: object) -> TypeGuard[float]:
+    return isinstance(value, (int, float)) and math.isfinite(value)
 
 
 class _Poller:

@@ -51,8 +51,11 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unuse
     `trainer = Trainer(model, args, train_dataset=data, callbacks=[paceline.TrainerCallback()])`
     """
 
-    def on_train_begin(self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: Any) -> None:
-        if (session := Session.current()) and session.setup.hook_owner is None:
+    def on_train_begin(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object
+    ) -> None:
+        session = Session.current()
+        if session and session.setup.hook_owner is None:
             raise InvalidArgument(
                 "the run has not attached to this Trainer", "call paceline.prepare(trainer), or leave out --no-attach"
             )
@@ -75,7 +78,8 @@ def attach(trainer: Trainer, session: Session, **options: Any) -> None:
         )
     if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
         refusals.refuse_sharding("FSDP or DeepSpeed")
-    if not isinstance(training := getattr(getattr(trainer.train, "func", None), "__self__", None), _Training):
+    training = getattr(getattr(trainer.train, "func", None), "__self__", None)
+    if not isinstance(training, _Training):
         training = _Training(trainer, session)
     training.options |= options
 
@@ -99,7 +103,7 @@ class _OtherProcess:
     def local_process_index(self) -> int:
         return 0 if self._settings.is_first_remote else self.process_index
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> object:
         if name.startswith("_"):  # copy and pickle ask before `_state` exists.
             raise AttributeError(name)
         return getattr(self._state, name)
@@ -112,7 +116,7 @@ class _Mean:
 
 
 class _Loss:
-    """Scales the losses of a worker's micro-batches, and keeps the mean loss of the steps that this worker has made."""
+    """Scales the losses of a worker's micro-batches, and keeps the mean loss of this worker's steps."""
 
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
@@ -125,13 +129,17 @@ class _Loss:
         self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
         # `_own` while it is copied to the CPU. After the exchange, the mean of all workers.
         self._sum: SupportsFloat = 0.0
-        self._rate: object = None  # Learning rate of the open step.
-        self._is_shared = False  # Whether the loss travels with the gradient of the open iteration.
+        self._learning_rate: object = None  # In the open step.
+        self._is_shared = False  # Whether the loss is sent with the gradient of the open iteration.
         self._count: torch.Tensor | None = None  # Count of tokens that the open iteration's loss has got.
         self._shares = 0.0
 
     def train(
-        self, work: Work, number: int, items: torch.Tensor | None, step: Callable[[Any, Any], torch.Tensor]
+        self,
+        work: Work,
+        number: int,
+        items: torch.Tensor | None,
+        step: Callable[[object, torch.Tensor | None], torch.Tensor],
     ) -> torch.Tensor:
         """Runs the forward and backward pass of one micro-batch.
 
@@ -141,30 +149,40 @@ class _Loss:
         gradient is right whether the loss divides by that count, by the accumulation steps or by nothing.
         """
         trainer, session, assignment = self._trainer, self._session, work.window.assignment
-        self._factor, self._own = work.factor(number), self._own if number else 0.0
+        iteration, batch = work.iterations[number], work.batches[number]
+        self._factor = work.factor(number)
         if number == 0:
+            self._own = 0.0
             self._kept = {name: len(values) for name, values in _compat.trl_metrics(trainer).items()}
-        self._is_shared = work.iterations[number].exchanges and bool(assignment and assignment.exchange)
-        self._rate = session.components.optimizers[0].param_groups[0].get("lr")
-        session.begin_iteration(work.iterations[number])
-        if work.iterations[number].exchanges:
-            is_token_mean = items is not None and getattr(trainer, "loss_is_scaled_for_ga", None) is not False
-            session.weigh(items.sum() if is_token_mean and items is not None else sum(work.shares))
+        self._is_shared = iteration.exchanges and bool(assignment and assignment.exchange)
+        self._learning_rate = session.components.optimizers[0].param_groups[0].get("lr")
+        session.begin_iteration(iteration)
+        if iteration.exchanges:
+            self._weigh(work, items)
         trainer.current_gradient_accumulation_steps = work.accumulation
         self._count = None if items is None else traced(items.clamp(min=1) * float(self._factor or 1))
         self._shares = sum(work.shares)
-        has_usual_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(
-            work.batches[number].get("labels")
-        )
-        count = (
-            functools.partial(_count_tokens, trainer.model, dict(work.batches[number]))
-            if items is None and has_usual_loss
-            else None
-        )
-        session.losses.count_labels(by_adapter=items is not None or has_usual_loss, count=count)
-        return step(work.batches[number], self._count)
+        self._count_labels(batch, has_token_count=items is not None)
+        return step(batch, self._count)
 
-    def backward(self, usual: Callable[..., None], loss: torch.Tensor, **options: Any) -> None:
+    def _weigh(self, work: Work, items: torch.Tensor | None) -> None:
+        """Weights this worker's gradient by its tokens if the loss is a mean over tokens, or else by its samples."""
+        if items is not None and getattr(self._trainer, "loss_is_scaled_for_ga", None) is not False:
+            self._session.weigh(items.sum())
+        else:
+            self._session.weigh(sum(work.shares))
+
+    def _count_labels(self, batch: Mapping[str, torch.Tensor], has_token_count: bool) -> None:
+        """Tells the session who counts the labels of this batch."""
+        trainer, losses = self._trainer, self._session.losses
+        has_default_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(batch.get("labels"))
+        if has_default_loss and not has_token_count:
+            # The batch is copied, because the Trainer may remove its labels.
+            losses.count_labels(by_adapter=True, count=functools.partial(_count_tokens, trainer.model, dict(batch)))
+        else:
+            losses.count_labels(by_adapter=has_token_count, count=None)
+
+    def backward(self, original: Callable[..., None], loss: torch.Tensor, **options: object) -> None:
         if self._count is not None and self._session.losses.ignores(loss, self._count):
             self._session.losses.count_labels(by_adapter=False)
             self._session.weigh(self._shares)
@@ -173,7 +191,7 @@ class _Loss:
         gradients, self._sum = self._session.gradients, transfers.number(self._own)
         if self._is_shared:
             gradients.share_loss(self._sum)
-        usual(loss * self._factor, **options)
+        original(loss * self._factor, **options)
         if self._is_shared:
             self._sum = gradients.loss
 
@@ -189,7 +207,7 @@ class _Loss:
             return
         recorder, loss = self._session.recorder, float(self._sum)
         samples = sum(map(self._session.setup.division.samples_of, work.iterations))
-        recorder.log(telemetry.usable({"loss": loss, "learning_rate": self._rate}), samples)
+        recorder.log(telemetry.usable({"loss": loss, "learning_rate": self._learning_rate}), samples)
         if self._session.gradients.is_void:
             return
         if abs(loss) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
@@ -201,15 +219,18 @@ class _Loss:
         """Lets this worker's last loss stand for the step of another worker, because callbacks expect a loss in each
         log.
         """
-        if not self.means["loss"].count and abs(loss := float(self._sum)) < float("inf"):
+        if self.means["loss"].count:
+            return
+        loss = float(self._sum)
+        if math.isfinite(loss):
             self.means["loss"] = _Mean(loss, 1)
 
-    def log(self, usual: Callable[..., None], logs: dict[str, float], *args: Any, **kwargs: Any) -> None:
+    def log(self, original: Callable[..., None], logs: dict[str, float], *args: object, **kwargs: object) -> None:
         """Corrects the logged means. The `Trainer` would divide this worker's losses by the steps of all workers."""
         for name in self.means.keys() & logs.keys():
             mean, self.means[name] = self.means[name], _Mean()
             logs[name] = mean.total / mean.count if mean.count else float("nan")
-            if name == "loss" and not mean.count:  # This worker has sat out.
+            if name == "loss" and not mean.count:  # This worker has been idle.
                 del logs[name]
         evaluated = {
             name: value
@@ -217,7 +238,7 @@ class _Loss:
             if name.startswith(("eval_", "test_")) and not name.endswith(_TIMINGS)
         }
         self._session.recorder.log(telemetry.usable(evaluated))
-        usual(logs, *args, **kwargs)
+        original(logs, *args, **kwargs)
 
 
 class _BestModel(Decider):
@@ -227,20 +248,16 @@ class _BestModel(Decider):
 
     def __init__(self, state: TrainerState, folder: str) -> None:
         self._state, self.folder = state, folder
-        self._hidden: dict[str, Any] = {}  # A later main worker may have that checkpoint.
+        self._hidden: dict[str, object] = {}  # A later main worker may have that checkpoint.
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         if self._hidden and self._hidden["best_metric"] == self._state.best_metric:
             return self._hidden
         return {name: getattr(self._state, name) for name in ("best_metric", "best_global_step", *self.path_keys)}
 
     def load_state_dict(self, values: dict[str, Any]) -> None:
-        state, metric, step, path = (
-            self._state,
-            values["best_metric"],
-            values["best_global_step"],
-            values["best_model_checkpoint"],
-        )
+        state = self._state
+        metric, step, path = values["best_metric"], values["best_global_step"], values["best_model_checkpoint"]
         inside(self.folder, f"checkpoint-{step}")  # The Trainer makes this path.
         state.best_metric, state.best_global_step = metric and float(metric), step and int(step)
         state.best_model_checkpoint, self._hidden = path and os.fspath(path), {}
@@ -257,7 +274,7 @@ class _Callback(Decider):
     def __init__(self, callback: ExportableState, folder: str) -> None:
         self._callback, self.folder = callback, folder
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         return dict(self._callback.state().get("attributes", {}))
 
     def load_state_dict(self, values: dict[str, Any]) -> None:
@@ -268,11 +285,11 @@ class _Callback(Decider):
 class _Training:
     """Controls each `Trainer.train()` through the methods that a subclass would override.
 
-    Each override gets the original method as its first argument, `usual`.
+    Each override gets the original method as its first argument, `original`.
     """
 
     _feeder: Feeder
-    _loader: DataLoader[Any]
+    _loader: DataLoader[object]
     _events: Events
     _counters: Counters
     _evaluation: SharedEvaluation
@@ -288,16 +305,17 @@ class _Training:
         self._shown = 0  # Last step that the callbacks have seen.
         self._reset()
         handler = trainer.callback_handler
-        overrides: list[tuple[object, Callable[..., Any]]] = [
-            *(
-                (trainer, override)
-                for override in (self.train, self.set_initial_training_values, self.create_optimizer)
-            ),
-            *((trainer, override) for override in (self.get_batch_samples, self.training_step, self._loss.log)),
-            *(
-                (handler, override)
-                for override in (self.on_train_begin, self.on_step_end, self.on_epoch_end, self._role.call_event)
-            ),
+        overrides: list[tuple[object, Callable[..., object]]] = [
+            (trainer, self.train),
+            (trainer, self.set_initial_training_values),
+            (trainer, self.create_optimizer),
+            (trainer, self.get_batch_samples),
+            (trainer, self.training_step),
+            (trainer, self._loss.log),
+            (handler, self.on_train_begin),
+            (handler, self.on_step_end),
+            (handler, self.on_epoch_end),
+            (handler, self._role.call_event),
         ]
         _patches.TRAINER.wrap(
             trainer, "hyperparameter_search", functools.partial(trainer_search.search, trainer, session)
@@ -327,7 +345,7 @@ class _Training:
 
     # ---- methods of the Trainer ----
 
-    def train(self, usual: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
+    def train(self, original: Callable[..., TrainOutput], *args: Any, **kwargs: Any) -> TrainOutput:
         self._session.begin_training()
         self._session.configure(**self.options)
         # Such as a reference model.
@@ -338,7 +356,7 @@ class _Training:
         if _is_missing(checkpoint, self._trainer.args.output_dir) and self._session.skips_checkpoint():
             args, kwargs = ((None, *args[1:]), kwargs) if args else (args, kwargs | {"resume_from_checkpoint": None})
         with self._undo:
-            output = usual(*args, **kwargs)
+            output = original(*args, **kwargs)
         self._feeder.end_training()
         trainer = self._trainer
         if (
@@ -350,13 +368,17 @@ class _Training:
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
 
     def set_initial_training_values(
-        self, usual: Callable[..., Any], args: TrainingArguments, loader: DataLoader[Any], *batch_size: int
-    ) -> tuple[Any, ...]:
+        self,
+        original: Callable[..., tuple[Any, ...]],
+        args: TrainingArguments,
+        loader: DataLoader[object],
+        *batch_size: int,
+    ) -> tuple[object, ...]:
         """The Trainer's loop over an epoch gets no limit, because the run may add steps. `get_batch_samples` ends it.
 
         Before version 5.3, Transformers passes `batch_size`, and takes the limit from the loader's length.
         """
-        epochs, self._steps_in_epoch, *unchanged, _, max_steps = usual(args, loader, *batch_size)
+        epochs, self._steps_in_epoch, *unchanged, _, max_steps = original(args, loader, *batch_size)
         # Accelerate wraps PyTorch's loader.
         session, inner = self._session, getattr(loader, "base_dataloader", loader)
         self._loader = loader
@@ -391,19 +413,23 @@ class _Training:
             _compat.hide_length_from_trainer(loader)
         return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps
 
-    def create_optimizer(self, usual: Callable[..., Optimizer], *args: Any, **kwargs: Any) -> Optimizer:
+    def create_optimizer(self, original: Callable[..., Optimizer], *args: object, **kwargs: object) -> Optimizer:
         """The session must wrap `step` before Accelerate does.
 
         With float16, Accelerate puts back the `step` that it has found.
         """
-        result = usual(*args, **kwargs)
+        result = original(*args, **kwargs)
         self._session.begin_training()  # A script may call this before train().
         self._session.add(self._trainer.optimizer)
         return result
 
     def get_batch_samples(
-        self, usual: Callable[..., Any], own_data: Iterator[Any], _: int, device: torch.device
-    ) -> tuple[list[Any], Any]:
+        self,
+        original: Callable[..., tuple[list[object], torch.Tensor | int | None]],
+        own_data: Iterator[object],
+        _: int,
+        device: torch.device,
+    ) -> tuple[list[object], torch.Tensor | None]:
         trainer, feeder = self._trainer, self._feeder
         if not self._is_in_epoch:
             self._begin_epoch()
@@ -415,7 +441,7 @@ class _Training:
         trainer.state.global_step = self._session.progress.step
         if work.accumulation < feeder.accumulation:
             self._compare_short_window(work.accumulation)
-        work.batches, items = usual(iter(work.batches), len(work.batches), device)
+        work.batches, items = original(iter(work.batches), len(work.batches), device)
         self._counters.begin_window(work)
         if not self._follows_metric():
             self._evaluation.offer(work.window)
@@ -434,7 +460,7 @@ class _Training:
         return (work.batches + [empty] * calls)[:calls], None if items is None else torch.as_tensor(items)
 
     def training_step(
-        self, usual: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
+        self, original: Callable[..., torch.Tensor], model: torch.nn.Module, _: object, items: torch.Tensor | None
     ) -> torch.Tensor:
         """Trains one micro-batch.
 
@@ -442,20 +468,20 @@ class _Training:
         """
         assert self._work
         first, self._calls = self._calls, self._calls + 1
-        numbers = range(len(self._work.batches))[
-            first : None if self._calls == self._trainer.args.gradient_accumulation_steps else self._calls
-        ]
+        is_last_call = self._calls == self._trainer.args.gradient_accumulation_steps
+        end = None if is_last_call else self._calls
+        numbers = range(len(self._work.batches))[first:end]
         total = torch.zeros((), device=self._trainer.args.device)
         with keeping_counters([self._trainer] if self._work.window.is_dry_run else []):
             for number in numbers:
                 with self._evaluation.timing(self._work.window, number):
-                    total += self._loss.train(self._work, number, items, functools.partial(usual, model))
+                    total += self._loss.train(self._work, number, items, functools.partial(original, model))
         return total
 
     # ---- events of the Trainer's callbacks ----
 
     def on_train_begin(
-        self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
+        self, original: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
     ) -> TrainerControl:
         trainer, session = self._trainer, self._session
         session.add(
@@ -476,7 +502,7 @@ class _Training:
         for callback in trainer.callback_handler.callbacks:
             if isinstance(callback, ExportableState):
                 decisions.add(type(callback).__name__, _Callback(callback, folder))
-        return usual(args, state, control)
+        return original(args, state, control)
 
     def on_step_end(
         self, _: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
@@ -497,7 +523,7 @@ class _Training:
         return control
 
     def on_epoch_end(
-        self, usual: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
+        self, original: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
     ) -> TrainerControl:
         trainer, session, cursor = self._trainer, self._session, self._session.cursor
         _add_requests(control, self._deferred)
@@ -511,13 +537,19 @@ class _Training:
         trainer.control.should_training_stop |= is_last
         # The callbacks may have asked to log, evaluate or save after the epoch's last step.
         self._on_requests(self._serve)
-        control = usual(args, state, trainer.control)
+        control = original(args, state, trainer.control)
         control.should_training_stop |= is_last
         return control
 
     def _call_event(
-        self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: TrainerControl, **values: Any
-    ) -> Any:
+        self,
+        original: Callable[..., TrainerControl],
+        name: str,
+        args: TrainingArguments,
+        state: TrainerState,
+        control: TrainerControl,
+        **values: Any,
+    ) -> TrainerControl:
         """The callbacks see each step once, however many windows it takes.
 
         A dry run gets its step's `on_step_begin` early, because a callback may set up the loss there.
@@ -527,18 +559,20 @@ class _Training:
             self._events.add(name, values[ARGUMENTS[name]])
         elif step and name == "on_step_begin":
             key = step.window.step, self._session.cursor.restores
-            if is_visible := key != self._begun and (step.window.counts or step.window.is_dry_run):
+            is_visible = key != self._begun and (step.window.counts or step.window.is_dry_run)
+            if is_visible:
                 self._begun, self._substeps = key, 0
         elif step and self._work and name == "on_substep_end":
             is_visible = step.window.counts and self._substeps < self._work.accumulation - 1
-            self._substeps += is_visible
+            if is_visible:
+                self._substeps += 1
         elif step and name in ("on_pre_optimizer_step", "on_optimizer_step"):
             is_visible = step.may_commit
-        return usual(name, args, state, control, **values) if is_visible else control
+        return original(name, args, state, control, **values) if is_visible else control
 
     # ---- the replica calls these (replica.Framework) ----
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         recorded = set(map(str, self._recorded()))
         events = [text for text in self._events.texts if text not in recorded]
         means = {name: [mean.total, mean.count] for name, mean in self._loss.means.items()}
@@ -604,36 +638,40 @@ class _Training:
         if session.settings.is_main_now or session.progress.step != step:  # `_catch_up` and `_redo_validation` follow.
             return False
         events.replay(events.new_in(self._recorded(), step))
-        return (
-            events.evaluated < step
-            and bool(events.own_callbacks)
-            and not (session.cursor.is_behind or self._is_cut_short())
-        )
+        if events.evaluated >= step or not events.own_callbacks:
+            return False
+        return not self._is_left_behind()
 
-    def _is_cut_short(self) -> bool:
-        """Whether the run has ended the training, while this worker waited for a step."""
-        return self._session.cursor.run_epoch == TRAINING_OVER
+    def _is_left_behind(self) -> bool:
+        """Whether the run has gone on to a later epoch, or has ended the training, without this worker."""
+        cursor = self._session.cursor
+        return cursor.is_behind or cursor.run_epoch == TRAINING_OVER
 
     def _catch_up(self) -> None:
         """Gives the callbacks the main worker's events that this worker has not waited for."""
-        cursor = self._session.cursor
-        is_open = cursor.is_at_sync_step or not cursor.is_in_epoch  # The requests of the last step are still to come.
-        last = ENDLESS if cursor.is_behind or self._is_cut_short() else cursor.progress.step - is_open
-        if missed := self._events.new_in(self._recorded(), last):
-            self._events.replay_past(missed)
-            if self._work and self._work.window.counts:
-                self._events.report_delay([event for event in missed if event.step <= self._work.window.step])
+        missed = self._events.new_in(self._recorded(), self._last_step_to_replay())
+        if not missed:
+            return
+        self._events.replay_past(missed)
+        if self._work and self._work.window.counts:
+            self._events.report_delay([event for event in missed if event.step <= self._work.window.step])
 
-    def _recorded(self) -> Sequence[Any]:
+    def _last_step_to_replay(self) -> int:
+        cursor = self._session.cursor
+        if self._is_left_behind():
+            return ENDLESS
+        if cursor.is_at_sync_step or not cursor.is_in_epoch:  # The requests of the last step are still to come.
+            return cursor.progress.step - 1
+        return cursor.progress.step
+
+    def _recorded(self) -> Sequence[str]:
         return record.events if (record := self._feeder.decisions.record) else ()
 
     # ---- private ----
 
     def _begin_epoch(self) -> None:
-        session, set_epoch = (
-            self._session,
-            getattr(self._loader, "set_epoch", None) if self._feeder.is_shared else None,
-        )
+        session = self._session
+        set_epoch = getattr(self._loader, "set_epoch", None) if self._feeder.is_shared else None
         self._is_in_epoch = True
         if is_first := not session.has_joined:
             if set_epoch:  # The Trainer counts its epochs from 0, also after a checkpoint.
@@ -694,14 +732,18 @@ class _Training:
         So a part of a micro-batch counts by its share of these tokens.
         """
         model = self._trainer.model
-        for number, (one, batch) in enumerate(zip(work.iterations, work.batches)):
-            if (
-                one.weight
-                and (work.accumulation == 1 or one.whole)
-                and (own := _count_tokens(model, batch)) is not None
-            ):
-                whole = 1 if work.accumulation == 1 else _count_tokens(model, self._read(one.whole))
-                work.shares[number] = own / (whole or 1)
+        accumulates = work.accumulation != 1
+        for number, (iteration, batch) in enumerate(zip(work.iterations, work.batches)):
+            if not iteration.weight:  # A dummy has no share.
+                continue
+            if accumulates and not iteration.whole:  # This worker has the whole micro-batch.
+                continue
+            own_tokens = _count_tokens(model, batch)
+            if own_tokens is None:
+                continue
+            # Without accumulation, all parts belong to one micro-batch, so only their ratio matters.
+            all_tokens = _count_tokens(model, self._read(iteration.whole)) if accumulates else 1
+            work.shares[number] = own_tokens / (all_tokens or 1)
 
     def _read(self, indices: Any) -> Any:
         stream, loader = self._session.setup.stream, self._loader
@@ -750,13 +792,13 @@ class _Training:
         return isinstance(self._trainer.lr_scheduler, kinds)
 
 
-def _is_missing(checkpoint: object, folder: Any) -> bool:
+def _is_missing(checkpoint: object, folder: str) -> bool:
     if checkpoint is True:
         return not os.path.isdir(folder) or get_last_checkpoint(folder) is None
     return isinstance(checkpoint, (str, os.PathLike)) and not os.path.exists(checkpoint)
 
 
-def _count_tokens(model: Any, batch: Mapping[str, Any]) -> int | None:
+def _count_tokens(model: transformers.PreTrainedModel, batch: Mapping[str, torch.Tensor]) -> int | None:
     """Returns how many labels the model predicts, or None if the batch has no tensor of labels."""
     labels = batch.get("labels")
     if not isinstance(labels, torch.Tensor):

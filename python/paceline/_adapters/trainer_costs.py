@@ -6,7 +6,7 @@ import contextlib
 import copy
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy
 from numpy.typing import NDArray
@@ -15,14 +15,18 @@ from transformers.trainer_pt_utils import LengthGroupedSampler
 from transformers.trainer_utils import RemoveColumnsCollator
 
 from paceline import _compat
-from paceline._data.costs import Costs
+from paceline._data.costs import Costs, Lengths
 from paceline._data.generators import Generators
 from paceline._data.reader import copy_of
+
+if TYPE_CHECKING:
+    pass
+
 
 _MAX_SAMPLES = 10**7
 
 
-def find_costs(loader: DataLoader[Any], batch_size: int, source: Any, column: str) -> Costs | None:
+def find_costs(loader: DataLoader[object], batch_size: int, source: object, column: str) -> Costs | None:
     """Returns None if the lengths are unknown or equal.
 
     `source` is the script's data set, which may have a column of lengths.
@@ -42,7 +46,7 @@ def find_costs(loader: DataLoader[Any], batch_size: int, source: Any, column: st
 
 
 @contextlib.contextmanager
-def borrowed_collator(loader: DataLoader[Any]) -> Iterator[Any]:
+def borrowed_collator(loader: DataLoader[object]) -> Iterator[Any]:
     """Yields a copy of the loader's collator. Afterwards the original draws as if the copy had not run."""
     inner = outer = copy.copy(loader.collate_fn)
     if isinstance(outer, RemoveColumnsCollator):
@@ -61,20 +65,20 @@ def _has_tokens(dataset: Any) -> bool:
     return "input_ids" in dataset[0]
 
 
-def _token_counts(dataset: Any) -> NDArray[Any]:
+def _token_counts(dataset: Any) -> Lengths:
     if not _is_arrow(dataset):
         return numpy.array([len(row["input_ids"]) for row in dataset])
     counts = [chunk.value_lengths().to_numpy() for chunk in dataset.data.column("input_ids").chunks]
     return numpy.asarray(numpy.concatenate(counts)[_compat.selected_rows(dataset)])
 
 
-def _column(dataset: Any, name: str) -> NDArray[Any]:
+def _column(dataset: Any, name: str) -> Lengths:
     if _is_arrow(dataset):
         return numpy.array(dataset.data.column(name).to_numpy()[_compat.selected_rows(dataset)], float)
     return numpy.array([row[name] for row in dataset] if type(dataset) is list else [], float)
 
 
-def _as_collated(lengths: NDArray[Any], loader: DataLoader[Any]) -> tuple[NDArray[Any], bool]:
+def _as_collated(lengths: Lengths, loader: DataLoader[Any]) -> tuple[Lengths, bool]:
     """A collator may truncate, pad to a fixed length, or join its samples.
 
     Returns the lengths after it, and whether it pads.
@@ -87,12 +91,12 @@ def _as_collated(lengths: NDArray[Any], loader: DataLoader[Any]) -> tuple[NDArra
     if lengths[short] == lengths[long]:
         return lengths, True
     with borrowed_collator(loader) as collate:
-        least, most = tokens(short), tokens(long)
+        min_tokens, max_tokens = tokens(short), tokens(long)
         is_single = getattr(loader.batch_sampler, "batch_size", 0) == 1  # Its collator may be unable to pad.
-        return lengths.clip(max(1, least), most), is_single or tokens(short, long) >= 2 * most
+        return lengths.clip(max(1, min_tokens), max_tokens), is_single or tokens(short, long) >= 2 * max_tokens
 
 
-def _typical_order(lengths: NDArray[Any], loader: DataLoader[Any]) -> NDArray[Any]:
+def _typical_order(lengths: Lengths, loader: DataLoader[object]) -> NDArray[numpy.intp]:
     sampler = getattr(loader.batch_sampler, "sampler", None)
     if isinstance(sampler, LengthGroupedSampler):
         return lengths.argsort()[::-1]

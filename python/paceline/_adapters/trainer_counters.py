@@ -25,7 +25,7 @@ class Counters:
     as its last one.
     """
 
-    def __init__(self, trainer: Trainer, session: Session, read: Callable[[Any], Any]) -> None:
+    def __init__(self, trainer: Trainer, session: Session, read: Callable[[object], object]) -> None:
         self._trainer, self._session, self._read = trainer, session, read
         self._step = trainer.state.global_step  # Steps that the counts cover.
         self._before = self._totals()  # Counts before the open window.
@@ -48,7 +48,7 @@ class Counters:
             with Generators().preserved():  # A collator may draw random masks.
                 self._of_step = self._count([self._whole(work, indices) for indices in batches])
         else:
-            size: Callable[[Any], float] = costs.tokens if (costs := self._session.setup.costs) else len
+            size: Callable[[Sequence[int]], float] = costs.tokens if (costs := self._session.setup.costs) else len
             scale = sum(map(size, batches)) / sum(size(one.indices) for one in work.iterations)
             self._of_step = [count * scale for count in self._count(work.batches)]
 
@@ -61,7 +61,7 @@ class Counters:
         self._set([total + count * (step - self._step) for total, count in zip(self._totals(), self._of_step)])
         self._step = step
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self) -> dict[str, object]:
         return {"step": self._step, "totals": self._totals(), "of_step": self._of_step}
 
     def load_state_dict(self, values: dict[str, Any]) -> None:
@@ -78,32 +78,38 @@ class Counters:
 
     def _set(self, totals: Sequence[float]) -> None:
         trainer = self._trainer
-        trainer.state.total_flos, trainer.current_flos, trainer.state.num_input_tokens_seen = (
-            float(totals[0]),
-            0,
-            round(totals[1]),
-        )
+        flos, tokens = float(totals[0]), round(totals[1])
+        trainer.state.total_flos, trainer.current_flos = flos, 0
+        trainer.state.num_input_tokens_seen = tokens
         _compat.set_trl_tokens(trainer, round(totals[2]))
 
-    def _whole(self, work: Work, indices: Any) -> Any:
+    def _whole(self, work: Work, indices: object) -> object:
         own = [batch for one, batch in zip(work.iterations, work.batches) if are_equal(one.indices, indices)]
         return own[0] if own else watchdog.load(self._read, indices)
 
-    def _count(self, batches: list[Any]) -> list[float]:
+    def _count(self, batches: list[object]) -> list[float]:
         trainer, name = self._trainer, getattr(self._trainer.model, "main_input_name", "input_ids")
-        batches = [batch for batch in batches if isinstance(batch, Mapping) and torch.is_tensor(batch.get(name))]
-        if not batches:
+        usable = [batch for batch in batches if isinstance(batch, Mapping) and torch.is_tensor(batch.get(name))]
+        if not usable:
             return [0, 0, 0]
-        size, padding = (
-            sum(batch[name].numel() for batch in batches),
-            getattr(trainer.processing_class, "pad_token_id", None),
-        )
-        masks = [batch["attention_mask"] for batch in batches if torch.is_tensor(batch.get("attention_mask"))]
+        inputs = [batch[name] for batch in usable]
+        masks = [batch["attention_mask"] for batch in usable if torch.is_tensor(batch.get("attention_mask"))]
+        size = sum(tensor.numel() for tensor in inputs)
         attended = sum(int(mask.sum()) for mask in masks) if masks else size
-        tokens = 0 if self._mode in ("no", False) else size
-        if self._mode == "non_padding":
-            tokens = (
-                attended if masks or padding is None else sum(int(batch[name].ne(padding).sum()) for batch in batches)
-            )
+        if self._mode in ("no", False):
+            tokens = 0
+        elif self._mode != "non_padding":
+            tokens = size
+        elif masks:
+            tokens = attended
+        else:
+            tokens = self._count_without_padding(inputs)
         # One call is enough, and each call walks through the whole model.
-        return [trainer.floating_point_ops(batches[0]) * size / max(1, batches[0][name].numel()), tokens, attended]
+        operations = trainer.floating_point_ops(usable[0]) * size / max(1, inputs[0].numel())
+        return [operations, tokens, attended]
+
+    def _count_without_padding(self, inputs: list[torch.Tensor]) -> int:
+        padding = getattr(self._trainer.processing_class, "pad_token_id", None)
+        if padding is None:
+            return sum(tensor.numel() for tensor in inputs)
+        return sum(int(tensor.ne(padding).sum()) for tensor in inputs)

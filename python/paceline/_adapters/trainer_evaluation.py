@@ -21,8 +21,8 @@ import functools
 import math
 import statistics
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeVar
 
 import torch
 from torch.utils.data import BatchSampler, DataLoader, IterableDataset
@@ -39,6 +39,8 @@ from paceline._data.generators import Generators
 from paceline._data.reader import Reader
 from paceline._step.session import Session
 from paceline._step.window import Window
+
+T = TypeVar("T")
 
 _MAX_OUTPUT_BYTES = 1 << 20  # For one batch.
 _MAX_STORED_BYTES = 1 << 28  # For the results of one evaluation.
@@ -91,7 +93,7 @@ class _Channel:
         self.offers: dict[int, Offer] = {}
         self.tasks: Tasks | None = None
 
-    def send(self, kind: Callable[..., Message], step: int, *fields: Any) -> None:
+    def send(self, kind: Callable[..., Message], step: int, *fields: object) -> None:
         session = self._session
         message = kind(session.settings.rank, session.setup.phase.training, step, *fields)
         if session.backend.replicates:
@@ -143,23 +145,32 @@ class SharedEvaluation:
         before = clock.total
         yield
         clock.refresh()
-        if window.trains and self._session.setup.order and (one := window.iterations[number]).weight:
+        if not (window.trains and self._session.setup.order):
+            return
+        one = window.iterations[number]
+        if one.weight:
             self._seconds.append((clock.total - before) / (one.weight * self._session.setup.relative_cost([one])))
 
     @clock.overhead
     def offer(self, window: Window) -> None:
         """A window begins. If an evaluation may follow it, the main worker learns in time who will help."""
-        session, setup = self._session, self._session.setup
-        is_exact = window.counts and window.assignment and window.assignment.mode == "exact"
-        if (
-            not is_exact
-            or self._trainer.args.eval_strategy == "no"
-            or not (window.is_last(setup) or setup.sync_step() == window.step + 1)
-        ):
+        session = self._session
+        if not self._may_evaluate_after(window):
             return
         self._channel.receive()  # Old messages must not fill the queue.
-        if self._seconds and not session.settings.is_main_now and not setup.cutter.limit and self._can_share():
+        if not self._seconds or session.settings.is_main_now:
+            return
+        if session.setup.cutter.limit:  # This worker has run out of memory before.
+            return
+        if self._can_share():
             self._channel.send(Offer, window.step + 1, statistics.median(self._seconds))
+
+    def _may_evaluate_after(self, window: Window) -> bool:
+        setup = self._session.setup
+        is_synchronous = window.counts and window.assignment and window.assignment.mode == "exact"
+        if not is_synchronous or self._trainer.args.eval_strategy == "no":
+            return False
+        return window.is_last(setup) or setup.sync_step() == window.step + 1
 
     def help(self) -> None:
         """Computes the batches that the main worker has asked for. It does not wait."""
@@ -172,37 +183,52 @@ class SharedEvaluation:
             stack.callback(_patches.TRAINER.wrap(self._trainer, "evaluation_loop", self._evaluation_loop))
             yield
 
-    def _evaluation_loop(self, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    def _evaluation_loop(self, original: Callable[..., T], *args: object, **kwargs: Any) -> T:
         prefix = kwargs.get("metric_key_prefix", "")
-        if not (args and (lead := self._lead(_inner(args[0]), prefix))):
-            return usual(*args, **kwargs)
+        lead = self._lead(_inner(args[0]), prefix) if args else None
+        if lead is None:
+            return original(*args, **kwargs)
         undo = _patches.TRAINER.replace(self._trainer, "prediction_step", lead.prediction_step)
         try:
-            return usual(*args, **kwargs)
+            return original(*args, **kwargs)
         finally:
             undo()
             lead.close()
             self._failures.update((prefix, rank) for rank in lead.dismissed)
 
     @clock.overhead
-    def _lead(self, loader: Any, prefix: str) -> _Lead | None:
+    def _lead(self, loader: DataLoader[object], prefix: str) -> _Lead | None:
         """Returns None if this worker evaluates alone."""
         trainer, step, names = self._trainer, self._session.progress.step, _data_sets(self._trainer)
         self._channel.receive()
-        offers = {
-            rank: offer.seconds for rank, offer in self._channel.offers.items() if offer.step == step and offer.seconds
-        }
-        offers = {rank: seconds for rank, seconds in offers.items() if self._failures[prefix, rank] < _MAX_FAILURES}
-        if not (offers and prefix in names and self._can_share() and len(batches := _batches(loader)) > 1):
+        offers = self._usable_offers(step, prefix)
+        if not offers or prefix not in names or not self._can_share():
+            return None
+        batches = _batches(loader)
+        if len(batches) <= 1:  # The main worker always computes the first batch.
             return None
         source = trainer.eval_dataset if names[prefix] is None else trainer.eval_dataset[names[prefix]]
         lengths = find_costs(loader, len(batches[0]), source, trainer.args.length_column_name)
         costs = [len(batch) * (lengths.of_batch(batch) if lengths else 1.0) for batch in batches]
-        # A main worker without times has always sat out, so assume that it is as slow as the slowest helper.
-        own = statistics.median(self._seconds or [0]) or max(offers.values())
         self._count += 1
-        schedule = Schedule(costs, {rank: seconds / own for rank, seconds in offers.items()})
+        schedule = Schedule(costs, self._slowness(offers))
         return _Lead(trainer, self._session, self._channel, schedule, self._count, prefix)
+
+    def _usable_offers(self, step: int, prefix: str) -> dict[int, float]:
+        """Returns the `Offer.seconds` of each worker that can help with this evaluation, by rank."""
+        offers = {}
+        for rank, offer in self._channel.offers.items():
+            is_current = offer.step == step
+            has_failed_too_often = self._failures[prefix, rank] >= _MAX_FAILURES
+            if is_current and offer.seconds and not has_failed_too_often:
+                offers[rank] = offer.seconds
+        return offers
+
+    def _slowness(self, offers: dict[int, float]) -> dict[int, float]:
+        """Returns each helper's time over that of this worker."""
+        # A main worker without times has always been idle, so assume that it is as slow as the slowest helper.
+        own = statistics.median(self._seconds or [0]) or max(offers.values())
+        return {rank: seconds / own for rank, seconds in offers.items()}
 
     def _can_share(self) -> bool:
         """Says whether other workers can help with an evaluation.
@@ -213,7 +239,7 @@ class SharedEvaluation:
         changes_weights = any(hasattr(optimizer, "eval") for optimizer in self._session.components.optimizers)
         model = self._trainer.model
         compiles = self._trainer.args.torch_compile or _compat.unwrap(model) is not model
-        return not changes_weights and not compiles and checks.evaluates_as_usual(self._trainer)
+        return not changes_weights and not compiles and checks.has_standard_evaluation(self._trainer)
 
 
 class _Lead:
@@ -223,9 +249,9 @@ class _Lead:
         self, trainer: Trainer, session: Session, channel: _Channel, schedule: Schedule, number: int, prefix: str
     ) -> None:
         self._trainer, self._session, self._channel, self._schedule = trainer, session, channel, schedule
-        self._number, self._prefix, self._usual = number, prefix, trainer.prediction_step
+        self._number, self._prefix, self._original = number, prefix, trainer.prediction_step
         self._batch = -1
-        self._own: Any = None  # Outputs of the first batch, unless they are too large.
+        self._own: object = None  # Outputs of the first batch, unless they are too large.
         self._results: dict[int, Result] = {}
         self._bytes = 0
         self._verified: set[int] = set()  # Helpers that have this worker's model.
@@ -234,15 +260,19 @@ class _Lead:
         self._saved = 0.0  # seconds
 
     def prediction_step(
-        self, model: torch.nn.Module, inputs: Any, prediction_loss_only: bool, ignore_keys: Any = None
-    ) -> Any:
+        self,
+        model: torch.nn.Module,
+        inputs: Mapping[str, object],
+        prediction_loss_only: bool,
+        ignore_keys: list[str] | None = None,
+    ) -> object:
         self._batch += 1
         options = {"prediction_loss_only": prediction_loss_only, "ignore_keys": ignore_keys}
         if (outputs := self._from_helper(inputs, options)) is not None:
             self._saved += self._schedule.own_seconds(self._batch)
             return outputs
         began = time.perf_counter()
-        outputs = self._usual(model, inputs, **options)
+        outputs = self._original(model, inputs, **options)
         if self._schedule.helpers:
             self._session.replica.model.await_devices()
             self._schedule.add_own(self._batch, time.perf_counter() - began)
@@ -256,7 +286,7 @@ class _Lead:
             self._session.backend.count_saved(self._saved)
 
     @clock.overhead
-    def _from_helper(self, inputs: Any, options: dict[str, Any]) -> Any:
+    def _from_helper(self, inputs: Mapping[str, object], options: Mapping[str, object]) -> object:
         """Returns None if this worker must compute the batch."""
         if self._batch:
             self._poll()
@@ -285,10 +315,8 @@ class _Lead:
     def _poll(self) -> None:
         earliest, self._polled = self._polled, time.perf_counter()
         for result in self._channel.receive():
-            if (result.step, result.evaluation) == (
-                self._session.progress.step,
-                self._number,
-            ) and result.sender in self._schedule.helpers:
+            is_current = (result.step, result.evaluation) == (self._session.progress.step, self._number)
+            if is_current and result.sender in self._schedule.helpers:
                 try:
                     self._verify(result)
                     self._schedule.add_result(result.sender, result.batch, result.seconds, earliest, self._polled)
@@ -309,7 +337,7 @@ class _Lead:
     def _fingerprint(self) -> tuple[int, torch.Tensor]:
         return checks.ModelState(self._trainer).fingerprint()
 
-    def _add_metrics(self, received: Any) -> None:
+    def _add_metrics(self, received: Mapping[str, list[float]]) -> None:
         own = _compat.trl_metrics(self._trainer, "eval")
         if received.keys() != own.keys():
             raise ValueError("it has other metrics")
@@ -352,13 +380,8 @@ class _Helper:
         if not tasks or tasks.step != self._session.progress.step or self._session.settings.is_main_now:
             return
         if self._key != _key_of(tasks):
-            self._key, self._done, self._has_refused, self._loader, self._shown = (
-                _key_of(tasks),
-                set(),
-                False,
-                None,
-                None,
-            )
+            self._key, self._done, self._has_refused = _key_of(tasks), set(), False
+            self._loader = self._shown = None
         try:
             if not self._has_refused and next(self._wanted(), None) is not None:
                 self._work(tasks)
@@ -383,7 +406,11 @@ class _Helper:
             batches, model = _batches(self._loader), checks.ModelState(trainer)
             fingerprint, traces = None if self._shown == restores else model.fingerprint(), model.traces()
             end = time.perf_counter() + _TURN_SECONDS
-            while (began := time.perf_counter()) < end and (batch := next(wanted := self._wanted(), None)) is not None:
+            while (began := time.perf_counter()) < end:
+                wanted = self._wanted()
+                batch = next(wanted, None)
+                if batch is None:
+                    break
                 inputs = watchdog.load(reader.read, batches[batch], (batches[later] for later in wanted))
                 checksum = checks.batch_checksum([inputs, options])
                 tensors = [tensor.clone() for tensor in checks.tensors_in(inputs)]  # The model may change its inputs.
@@ -410,7 +437,9 @@ class _Helper:
             trainer.model.eval()
             yield reader
 
-    def _predict(self, batch: int, inputs: Any, options: dict[str, Any]) -> tuple[Any, dict[str, list[float]]]:
+    def _predict(
+        self, batch: int, inputs: Mapping[str, object], options: Mapping[str, object]
+    ) -> tuple[tuple[object, object, object], dict[str, list[float]]]:
         """Raises _Withdrawn between two layers, so that a late batch does not hold up the next step."""
         seen: Tasks | None = None
 
@@ -441,18 +470,16 @@ def _key_of(tasks: Tasks) -> object:
 
 def _data_sets(trainer: Trainer) -> dict[str, str | None]:
     """Returns the argument of `get_eval_dataloader` for each prefix of metrics."""
-    return (
-        {f"eval_{name}": name for name in trainer.eval_dataset}
-        if isinstance(trainer.eval_dataset, dict)
-        else {"eval": None}
-    )
+    if isinstance(trainer.eval_dataset, dict):
+        return {f"eval_{name}": name for name in trainer.eval_dataset}
+    return {"eval": None}
 
 
 def _inner(loader: Any) -> Any:
     return getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
 
 
-def _batches(loader: object) -> list[Any]:
+def _batches(loader: object) -> list[list[int]]:
     """Returns the indices of each batch, or none if the workers cannot share the loader."""
     if (
         type(loader) is not DataLoader

@@ -11,7 +11,7 @@ import collections
 import contextlib
 import json
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import torch
 from transformers import Trainer, TrainerCallback, TrainerControl
@@ -22,7 +22,8 @@ from paceline._adapters.trainer_role import Role
 from paceline._base.backend import Effect
 from paceline._step.session import Session
 
-ARGUMENTS = {"on_log": "logs", "on_evaluate": "metrics"}  # For each event that travels, the keyword of its values.
+# For each event that is sent to other workers, the keyword of its values.
+ARGUMENTS = {"on_log": "logs", "on_evaluate": "metrics"}
 _MAX_BYTES = 1 << 16  # For the events of one name. Older ones are dropped.
 
 
@@ -30,7 +31,7 @@ class Event(NamedTuple):
     name: str
     step: int
     epoch: float
-    values: dict[str, Any]
+    values: dict[str, object]
 
     @property
     def key(self) -> tuple[str, int, str]:
@@ -46,7 +47,7 @@ class Event(NamedTuple):
 
 
 class Events:
-    """The newest events that this worker's callbacks have had in one training. Events travel as texts of JSON."""
+    """The newest events that this worker's callbacks have had in one training. Events are sent as JSON."""
 
     def __init__(self, trainer: Trainer, session: Session, role: Role) -> None:
         self._trainer, self._session, self._role = trainer, session, role
@@ -71,7 +72,7 @@ class Events:
             if not type(callback).__module__.startswith(("transformers.", "paceline."))
         ]
 
-    def add(self, name: str, values: dict[str, Any]) -> None:
+    def add(self, name: str, values: dict[str, object]) -> None:
         """The callbacks get this event now. Each worker makes the log that ends the training by itself."""
         event = Event(name, self._trainer.state.global_step, self._trainer.state.epoch or 0, values)
         if event.is_training_log:
@@ -90,12 +91,11 @@ class Events:
             self._bytes[name] -= len(self._texts.pop(oldest))
             self._forgotten[name] = oldest[1]
 
-    def new_in(self, texts: Iterable[Any], step: int) -> list[Event]:
+    def new_in(self, texts: Iterable[str], step: int) -> list[Event]:
         """Returns a peer's events up to this step that the callbacks have not had."""
-        self._offered = (
-            texts,
-            list(filter(self._is_new, self._offered[1] if texts is self._offered[0] else _parse(texts))),
-        )
+        known_texts, known_events = self._offered
+        events = known_events if texts is known_texts else _parse(texts)
+        self._offered = texts, list(filter(self._is_new, events))
         return [event for event in self._offered[1] if event.step <= step]
 
     def replay(self, events: list[Event]) -> None:
@@ -105,10 +105,10 @@ class Events:
         for name, state.global_step, state.epoch, values in filter(self._is_new, events):
             if name == "on_log":
                 state.log_history.append(values | {"step": state.global_step})
-            elif handler.eval_dataloader is None and (data := trainer.eval_dataset) is not None and self.own_callbacks:
-                handler.eval_dataloader = trainer.get_eval_dataloader(
-                    list(data)[-1] if isinstance(data, dict) else None
-                )
+            elif handler.eval_dataloader is None and trainer.eval_dataset is not None and self.own_callbacks:
+                data = trainer.eval_dataset
+                last_name = list(data)[-1] if isinstance(data, dict) else None
+                handler.eval_dataloader = trainer.get_eval_dataloader(last_name)
             trainer.control = getattr(handler, name)(trainer.args, state, trainer.control, values)
             if name == "on_evaluate":
                 _compat.note_best_metric(trainer, values)
@@ -147,7 +147,7 @@ class Events:
         return not is_old and event.key not in self._texts
 
 
-def _parse(texts: Iterable[Any]) -> Iterator[Event]:
+def _parse(texts: Iterable[str]) -> Iterator[Event]:
     for text in texts:
         try:
             name, step, epoch, values = json.loads(text)

@@ -12,9 +12,16 @@ from __future__ import annotations
 import contextlib
 import copy
 from collections.abc import Callable, Iterator
-from typing import Any
 
-from transformers import EarlyStoppingCallback, ProgressCallback, Trainer, TrainerCallback
+from transformers import (
+    EarlyStoppingCallback,
+    ProgressCallback,
+    Trainer,
+    TrainerCallback,
+    TrainerControl,
+    TrainerState,
+    TrainingArguments,
+)
 
 from paceline._base.environment import Settings
 from paceline._base.process import logger
@@ -46,8 +53,14 @@ class Role:
             self._show()
 
     def call_event(
-        self, usual: Callable[..., Any], name: str, args: Any, state: Any, control: Any, **values: Any
-    ) -> Any:
+        self,
+        original: Callable[..., TrainerControl],
+        name: str,
+        args: TrainingArguments,
+        state: TrainerState,
+        control: TrainerControl,
+        **values: object,
+    ) -> TrainerControl:
         handler = self._trainer.callback_handler
         if self._settings.is_main_now and not (self._is_main or self._is_hidden):
             self._take_over()
@@ -55,7 +68,7 @@ class Role:
             self._unprepared = list(filter(_needs_setup, handler.callbacks))
         self._show()
         if not (self._is_main and self._unprepared):
-            return usual(name, args, state, control, **values)
+            return original(name, args, state, control, **values)
         single = copy.copy(handler)
         for callback in handler.callbacks:
             single.callbacks = [callback]

@@ -1,6 +1,6 @@
 """Lets all workers train the trials of `Trainer.hyperparameter_search`. Only the main worker has Optuna's study.
 
-The others need a trial before they can make its model and join the run. So it travels in the run's status, as
+The others need a trial before they can make its model and join the run. So it is sent in the run's status, as
 `Session.search`.
 """
 
@@ -10,7 +10,7 @@ import inspect
 import json
 import time
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from transformers import Trainer
 from transformers.hyperparameter_search import ALL_HYPERPARAMETER_SEARCH_BACKENDS, default_hp_search_backend
@@ -21,15 +21,25 @@ from paceline._base.process import logger
 from paceline._step.session import Session
 from paceline.errors import InvalidArgument, Unavailable
 
+if TYPE_CHECKING:
+    from optuna import Trial
+
+
 _JOIN_SECONDS = 10.0  # Seconds that a new phase waits for a worker. The start of the run has its own deadline.
 
 
-def announce(trial: Any, session: Session) -> None:
+def announce(trial: Trial, session: Session) -> None:
     """Call it once the trial has all its parameters, and before the training joins the run."""
     session.share_search(trial=[trial.params, trial.number] if hasattr(trial, "params") else None)
 
 
-def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+def search(
+    trainer: Trainer,
+    session: Session,
+    original: Callable[..., BestRun | list[BestRun]],
+    *args: object,
+    **kwargs: object,
+) -> BestRun | list[BestRun]:
     options = inspect.signature(Trainer.hyperparameter_search).bind(trainer, *args, **kwargs).arguments
     if session.settings.policy and options.get("n_trials") != 1:
         raise InvalidArgument(
@@ -42,7 +52,7 @@ def search(trainer: Trainer, session: Session, usual: Callable[..., Any], *args:
             logger.warning(
                 "paceline: this search takes only the main worker. With backend='optuna', all workers train each trial"
             )
-        best = usual(*args, **kwargs)
+        best = original(*args, **kwargs)
         runs = [[run.run_id, run.objective] for run in (best if isinstance(best, list) else [best])]
         session.share_search(trial=None, ended_before=_next_training(session), best=runs)
         return best
@@ -60,14 +70,13 @@ def _follow(trainer: Trainer, session: Session) -> list[BestRun]:
     """Trains the main worker's trials. It returns only if the main script trains again after its search."""
     import optuna
 
-    trials: dict[str, Any] = {}
+    trials: dict[str, optuna.trial.FixedTrial] = {}
     while not session.settings.is_main_now:
         try:
             news = json.loads(_ask_run(session))
             if trials and news.get("ended_before") == _next_training(session):
-                return [
-                    BestRun(name, objective, trials[name].params) for name, objective in news["best"]
-                ] or _stay_out()
+                runs = [BestRun(name, objective, trials[name].params) for name, objective in news["best"]]
+                return runs or _stay_out()
             trial = optuna.trial.FixedTrial(dict(news["trial"][0]), int(news["trial"][1]))
             trainer.hp_space(trial)  # This checks the peer's values.
         except (AttributeError, LookupError, TypeError, ValueError, OverflowError, RecursionError):
@@ -81,7 +90,8 @@ def _follow(trainer: Trainer, session: Session) -> list[BestRun]:
 
 
 def _next_training(session: Session) -> int:
-    return session.setup.phase.training + session.has_joined
+    training = session.setup.phase.training
+    return training + 1 if session.has_joined else training
 
 
 def _ask_run(session: Session) -> Any:
@@ -91,7 +101,8 @@ def _ask_run(session: Session) -> Any:
             status = environment.ask_for_status(session.settings)
         except Unavailable:
             status = {}
-        if (batching := status.get("batching")) and batching["training"] >= _next_training(session):
+        batching = status.get("batching")
+        if batching and batching["training"] >= _next_training(session):
             return batching["search"] if batching["training"] == _next_training(session) else None
         if status.get("phase") == "starting":
             deadline = time.monotonic() + _JOIN_SECONDS

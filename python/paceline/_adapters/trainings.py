@@ -6,7 +6,7 @@ import sys
 import traceback
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, ClassVar
+from typing import ClassVar, TypeVar
 
 import torch
 from torch.utils.data import DataLoader, SequentialSampler
@@ -15,6 +15,8 @@ from paceline import _patches
 from paceline._state.tensors import has_values, sample_of
 from paceline._step.session import Session, current
 from paceline.errors import InvalidArgument
+
+T = TypeVar("T")
 
 
 class Trainings:
@@ -26,11 +28,11 @@ class Trainings:
 
     _attached: ClassVar[object] = None  # The session's components in the last training that this class has begun.
 
-    def __init__(self, known: Callable[[], Iterable[Any]], prepare: Callable[..., None]) -> None:
+    def __init__(self, known: Callable[[], Iterable[object]], prepare: Callable[..., None]) -> None:
         self._known, self._prepare = known, prepare
-        self._waiting: list[Any] = []  # Objects that were prepared since the last training began.
-        self._objects: list[Any] = []  # Objects of that training, without its loader.
-        self._loader: Any = None
+        self._waiting: list[object] = []  # Objects that were prepared since the last training began.
+        self._objects: list[object] = []  # Objects of that training, without its loader.
+        self._loader: DataLoader[object] | None = None
         self._place: list[object] = []  # Code and line of each call that leads to the training loop.
         self._last_start: object = None  # Place and moment of the last loop over any loader.
         self._first_weights: weakref.WeakKeyDictionary[torch.nn.Module, list[list[float]]] = (
@@ -38,7 +40,7 @@ class Trainings:
         )
 
     @classmethod
-    def refuse_late_prepare(cls, session: Session, objects: Sequence[Any]) -> None:
+    def refuse_late_prepare(cls, session: Session, objects: Sequence[object]) -> None:
         """Raises an error if the script calls `prepare` after it has read a batch from a framework's loader.
 
         That read has already begun a training. `prepare` would begin a second one, which a worker that missed the
@@ -50,7 +52,7 @@ class Trainings:
                 "call it before the script takes the first batch, or add --no-attach",
             )
 
-    def add(self, prepared: Sequence[Any]) -> None:
+    def add(self, prepared: Sequence[object]) -> None:
         self._waiting += prepared
         for component in prepared:
             if isinstance(component, DataLoader):
@@ -71,13 +73,18 @@ class Trainings:
         copies = [model for model, weights in self._first_weights.items() if weights in originals]
         return [obj for obj in self._known() if obj not in copies]
 
-    def _watch(self, loader: Any, whole: Any) -> None:
+    def _watch(self, loader: DataLoader[object], whole: DataLoader[object]) -> None:
         """`loader` has some or all batches of `whole`, which the framework has prepared."""
-        usual = type(loader).__iter__
-        _patches.LOADER.override(loader, "__iter__", lambda own: self._start(usual, own, whole))
+        original = type(loader).__iter__
+        _patches.LOADER.override(loader, "__iter__", lambda own: self._start(original, own, whole))
         _patches.LOADER.override(loader, "watch_for_paceline", lambda _, rest: self._watch(rest, whole))
 
-    def _start(self, usual: Callable[[Any], Iterator[Any]], loader: Any, whole: Any) -> Iterator[Any]:
+    def _start(
+        self,
+        original: Callable[[DataLoader[object]], Iterator[object]],
+        loader: DataLoader[object],
+        whole: DataLoader[object],
+    ) -> Iterator[object]:
         if self._has_script_prepared():
             self._waiting, self._objects = [], []
         place = _place_in_script()
@@ -86,7 +93,7 @@ class Trainings:
         if is_zipped and place == self._place:
             self._place = []
         is_next = loader is not self._loader and place == self._place and not self._is_validating()
-        if torch.is_grad_enabled() and (objects := self._new_objects(whole) or (is_next and self._objects)):
+        if objects := self._objects_to_prepare(whole, is_next):
             if objects is self._objects:  # The optimizer is the same, so its steps count on.
                 _continue_training(current())
             self._waiting, self._objects, self._loader, self._place = [], objects, loader, [] if is_zipped else place
@@ -96,10 +103,10 @@ class Trainings:
             current().compare_frozen(self.without_copies(objects))
             self._prepare(loader, *objects)
             Trainings._attached = current().components
-            usual = type(loader).__iter__
+            original = type(loader).__iter__
             self._watch(loader, whole)  # A sweep prepares another optimizer for the same loader.
         self._last_start = None if self._is_validating() else (place, current().moment)
-        return usual(loader)
+        return original(loader)
 
     def _has_script_prepared(self) -> bool:
         """The script's own call of `prepare` takes over."""
@@ -108,25 +115,26 @@ class Trainings:
             return False
         return not session.has_joined or _has_optimizer_of(session, self._waiting or self._objects)
 
-    def _new_objects(self, loader: Any) -> list[Any]:
+    def _objects_to_prepare(self, loader: DataLoader[object], is_next: bool) -> list[object]:
+        """Returns the objects of the training that a loop over this loader begins, or none."""
+        if not torch.is_grad_enabled():
+            return []
+        if objects := self._new_objects(loader):
+            return objects
+        return self._objects if is_next else []
+
+    def _new_objects(self, loader: DataLoader[object]) -> list[object]:
         known, waiting = list(self._known()), self._waiting
         optimizers = _of_kind(torch.optim.Optimizer, waiting)
         loaders = _of_kind(DataLoader, waiting) or _of_kind(DataLoader, known) or [loader]
         if not optimizers or loader is not min(loaders, key=_is_in_order):
             return []
-        trained = {
-            parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]
-        }
-        models = [model for model in _of_kind(torch.nn.Module, known) if trained.intersection(model.parameters())]
+        models = _trained_models(known, optimizers)
         if not models:
             raise InvalidArgument(
                 "the framework has an optimizer, but not the model that it trains", "give it the model too"
             )
-        schedulers = [
-            wrapper
-            for wrapper in waiting
-            if hasattr(wrapper, "scheduler") and not isinstance(wrapper, torch.nn.Module)
-        ]
+        schedulers = filter(_is_scheduler_wrapper, waiting)
         return [*models, *optimizers, *schedulers, *_of_kind(torch.amp.GradScaler, known)]
 
     def _is_validating(self) -> bool:
@@ -144,8 +152,20 @@ def _continue_training(session: Session) -> None:
     session.count_from(steps)
 
 
-def _has_optimizer_of(session: Session, objects: Iterable[Any]) -> bool:
+def _has_optimizer_of(session: Session, objects: Iterable[object]) -> bool:
     return any(getattr(obj, "optimizer", obj) in session.components.optimizers for obj in objects)
+
+
+def _trained_models(objects: list[object], optimizers: list[torch.optim.Optimizer]) -> list[torch.nn.Module]:
+    trained: set[torch.Tensor] = set()
+    for optimizer in optimizers:
+        for group in optimizer.param_groups:
+            trained.update(group["params"])
+    return [model for model in _of_kind(torch.nn.Module, objects) if trained.intersection(model.parameters())]
+
+
+def _is_scheduler_wrapper(obj: object) -> bool:
+    return hasattr(obj, "scheduler") and not isinstance(obj, torch.nn.Module)
 
 
 def _sample_weights(model: torch.nn.Module) -> list[list[float]]:
@@ -157,7 +177,7 @@ def _sample_weights(model: torch.nn.Module) -> list[list[float]]:
     return [sample_of(weight).tolist() for weight in weights[:2] + weights[-2:]]
 
 
-def _of_kind(kind: type, objects: Iterable[Any]) -> list[Any]:
+def _of_kind(kind: type[T], objects: Iterable[object]) -> list[T]:
     return [obj for obj in objects if isinstance(obj, kind)]
 
 
@@ -170,6 +190,6 @@ def _place_in_script() -> list[object]:
     ]
 
 
-def _is_in_order(loader: Any) -> bool:
+def _is_in_order(loader: DataLoader[object]) -> bool:
     """The training data is that of the first loader that shuffles, or else of the first one."""
     return isinstance(getattr(loader.batch_sampler, "sampler", None), SequentialSampler)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any
 
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
@@ -40,9 +39,9 @@ class UnattachedWatch:
         So both calls count.
         """
 
-        def backward(usual: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+        def backward(original: Callable[..., None], *args: object, **kwargs: object) -> None:
             self.on_call()
-            usual(*args, **kwargs)
+            original(*args, **kwargs)
 
         _patches.BACKWARD.wrap(torch.autograd, "backward", backward)
         register_optimizer_step_post_hook(self.on_call)

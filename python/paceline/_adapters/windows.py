@@ -7,7 +7,6 @@ import itertools
 import operator
 import sys
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 import torch
 from torch.optim import Optimizer
@@ -53,7 +52,7 @@ class MicroBatchLoop(LoaderLoop):
     answer.
     """
 
-    def __init__(self, session: Session, loader: Any, accumulation: int) -> None:
+    def __init__(self, session: Session, loader: Iterable[object], accumulation: int) -> None:
         super().__init__(session, loader, accumulation, keeps_iterations=False)
         self._kept_gradient: _KeptGradient | None = None
         session.cleanup.callback(self._watch_gradient, None)
@@ -114,7 +113,8 @@ class MicroBatchLoop(LoaderLoop):
                 raise _misuse("goes on accumulating after the end of a window")
 
     def _on_update(self, optimizer: Optimizer, is_after: bool) -> bool:
-        if (step := self._session.step) and not step.has_updated and self._must_follow(step):
+        step = self._session.step
+        if step and not step.has_updated and self._must_follow(step):
             if not step.ends_window:
                 raise _misuse("calls optimizer.step() inside a window")
             self._check_gradients_are_kept()
@@ -140,11 +140,11 @@ def _misuse(what: str) -> InvalidArgument:
 class BatchWindow:
     """Counts the batches of a loader that no run shares."""
 
-    def __init__(self, loader: Any, size: int) -> None:
+    def __init__(self, loader: Iterable[object], size: int) -> None:
         self._size, self._count = size, 0
         self._length = 0  # Batches in an epoch, or 0 if that is unknown.
-        self._rest: Iterator[Any] = iter(())
-        self._ahead: list[Any] = []
+        self._rest: Iterator[object] = iter(())
+        self._ahead: list[object] = []
         start = type(loader).__iter__
         _patches.LOADER.override(
             loader, "__iter__", lambda own: self._follow(own, start(own)) if torch.is_grad_enabled() else start(own)
@@ -159,8 +159,8 @@ class BatchWindow:
             self._ahead.extend(itertools.islice(self._rest, 1))
         return not self._ahead
 
-    def _follow(self, loader: Any, rest: Iterator[Any]) -> Iterator[Any]:
-        ahead: list[Any] = []
+    def _follow(self, loader: Iterable[object], rest: Iterator[object]) -> Iterator[object]:
+        ahead: list[object] = []
         self._length = 0 if is_stream(getattr(loader, "loader", loader)) else operator.length_hint(loader)
         try:
             for count in itertools.count(1):

@@ -43,11 +43,11 @@ class Patch:
         assign(owner, name, value)
         return undo
 
-    def wrap(self, owner: Any, name: str, wrapper: Callable[..., Any]) -> Undo:
-        """Replaces a function or a method. `wrapper` gets the usual one, and then the caller's arguments."""
-        usual = getattr(owner, name)
+    def wrap(self, owner: Any, name: str, wrapper: Callable[..., object]) -> Undo:
+        """Replaces a function or a method. `wrapper` gets the original, and then the caller's arguments."""
+        original = getattr(owner, name)
         return self.replace(
-            owner, name, functools.wraps(usual)(lambda *args, **kwargs: wrapper(usual, *args, **kwargs))
+            owner, name, functools.wraps(original)(lambda *args, **kwargs: wrapper(original, *args, **kwargs))
         )
 
     def override(self, obj: object, name: str, method: object) -> Undo:
@@ -60,7 +60,7 @@ class Patch:
         kind: Any = type(obj)
         original = vars(kind).get("_original_class", kind)
 
-        def reduce(own: object, protocol: int) -> tuple[Any, ...]:
+        def reduce(own: object, protocol: int) -> tuple[object, ...]:
             return (object.__new__, (original,), *original.__reduce_ex__(own, max(protocol, 2))[2:])
 
         # Some wrappers have a property of that name.
@@ -138,7 +138,7 @@ HUB = Patch(
     "transformers",
     "Hugging Face's base classes",
     "save_pretrained push_to_hub",
-    "One worker saves, and its files come home.",
+    "One worker saves, and the run downloads its files.",
 )
 WANDB = Patch(
     "wandb", "wandb", "init", "A resumed script goes on with its runs. A variable would give all of them one id."

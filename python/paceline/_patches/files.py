@@ -18,7 +18,6 @@ import pathlib
 import re
 import shutil
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import torch
 
@@ -29,7 +28,7 @@ from paceline._base.process import logger
 from paceline._patches import old_files
 from paceline.errors import Refused
 
-_Function = Callable[..., Any]
+_Function = Callable[..., object]
 _LOCK_SECONDS = 5.0  # A stopped worker holds up the others no longer.
 _WRITE_SECONDS = 600.0
 _MAX_LINKS = 40
@@ -39,16 +38,16 @@ _ARCHIVE = re.compile(rb"PK\x03\x04.{26}[^/]*/data\.pkl", re.DOTALL)  # The star
 class _Wrapped:
     """Stands in for a built-in function. A Python function would become a method if a class had it as an attribute."""
 
-    def __init__(self, usual: _Function, wrapper: _Function, module: str) -> None:
-        functools.update_wrapper(self, usual)
-        self._usual, self._wrapper, self._process, self.__module__ = usual, wrapper, os.getpid(), module
+    def __init__(self, original: _Function, wrapper: _Function, module: str) -> None:
+        functools.update_wrapper(self, original)
+        self._original, self._wrapper, self._process, self.__module__ = original, wrapper, os.getpid(), module
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: object, **kwargs: object) -> object:
         is_other = os.getpid() != self._process or any(name.endswith("dir_fd") for name in kwargs)
-        return self._usual(*args, **kwargs) if is_other else self._wrapper(self._usual, *args, **kwargs)
+        return self._original(*args, **kwargs) if is_other else self._wrapper(self._original, *args, **kwargs)
 
     def __reduce__(self) -> str:
-        return self._usual.__name__
+        return self._original.__name__
 
 
 class SharedFiles:
@@ -92,21 +91,24 @@ class SharedFiles:
             "copyfile": self.copy,
             "rename": self.move,
             "replace": self.move,
+            "remove": self.remove,
+            "unlink": self.remove,
         }
-        wrappers |= {"remove": self.remove, "unlink": self.remove}
         for patch, module in ((_patches.FILES, os), (_patches.COPY, shutil)):
             for name in patch.names.split():
                 patch.replace(module, name, _Wrapped(getattr(module, name), wrappers[name], module.__name__))
 
-    def save(self, usual: _Function, obj: object, f: Any, *args: Any, **kwargs: Any) -> None:
+    def save(self, original: _Function, obj: object, f: object, *args: object, **kwargs: object) -> None:
         saved_folders.note_file(f)
         if name := _name_of(f):
             name = _follow_own_links(name)
-            self._write(name, name, lambda part: usual(obj, part, *args, **kwargs))
-        elif isinstance(f, io.BufferedWriter) and f.mode == "wb" and (name := _name_of(f.name)):
-            self._write_open(name, f, lambda: usual(obj, f, *args, **kwargs))
-        else:
-            usual(obj, f, *args, **kwargs)
+            self._write(name, name, lambda part: original(obj, part, *args, **kwargs))
+            return
+        if isinstance(f, io.BufferedWriter) and f.mode == "wb":
+            if name := _name_of(f.name):
+                self._write_open(name, f, lambda: original(obj, f, *args, **kwargs))
+                return
+        original(obj, f, *args, **kwargs)
 
     def write_bytes(self, original: Callable[[pathlib.Path, bytes], int], path: pathlib.Path, data: bytes) -> int:
         """A script may save into a buffer once, and write these bytes to several files, such as its last and its best
@@ -118,16 +120,18 @@ class SharedFiles:
         self.save(lambda _, part: original(pathlib.Path(part), data), None, path)
         return len(data)
 
-    def copy(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> Any:
-        if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
-            return usual(src, dst, **kwargs)
+    def copy(self, original: _Function, src: object, dst: object, **kwargs: object) -> object:
+        source, name = self._shared_names(src, dst)
+        if not name:
+            return original(src, dst, **kwargs)
         saved_folders.note_file(name)
-        self._write(_follow_own_links(name), source, lambda part: usual(src, part, **kwargs))
+        self._write(_follow_own_links(name), source, lambda part: original(src, part, **kwargs))
         return dst
 
-    def move(self, usual: _Function, src: Any, dst: Any, **kwargs: Any) -> None:
-        if not self._known or (source := _name_of(src)) not in self._known or not (name := _name_of(dst)):
-            usual(src, dst, **kwargs)
+    def move(self, original: _Function, src: object, dst: object, **kwargs: object) -> None:
+        source, name = self._shared_names(src, dst)
+        if not name:
+            original(src, dst, **kwargs)
             return
         saved_folders.note_file(name)
         with self._in_turn(name, source), self._locked():
@@ -139,22 +143,26 @@ class SharedFiles:
             else:
                 self._publish(source, name)
 
-    def remove(self, usual: _Function, path: Any, **kwargs: Any) -> None:
+    def remove(self, original: _Function, path: object, **kwargs: object) -> None:
         """Another worker may have removed a shared file already.
 
         A script may remove its best model before it links a new one there.
         """
-        if (
-            self._known
-            and (name := _name_of(path))
-            and (name in self._known or self._is_foreign(name) or self._is_like_known(name))
-        ):
+        name = _name_of(path) if self._known else ""
+        if name and (name in self._known or self._is_foreign(name) or self._is_like_known(name)):
             with self._locked(), contextlib.suppress(FileNotFoundError):
                 if not self._is_foreign(name):
                     self._old.keep(name)
-                    usual(path, **kwargs)
+                    original(path, **kwargs)
         else:
-            usual(path, **kwargs)
+            original(path, **kwargs)
+
+    def _shared_names(self, src: object, dst: object) -> tuple[str, str]:
+        """Returns both absolute paths if the script has saved to `src`. Otherwise they are empty."""
+        if not self._known:
+            return "", ""
+        source = _name_of(src)
+        return (source, _name_of(dst)) if source in self._known else ("", "")
 
     def _write_open(self, name: str, file: io.BufferedWriter, write: Callable[[], object]) -> None:
         """Each worker has emptied the file by opening it.
@@ -253,7 +261,8 @@ class SharedFiles:
         return not self._is_own(name) and not self._leads() and self._marker(name).exists()
 
     def _is_own(self, name: str) -> bool:
-        return (identity := saving.identity(name)) is not None and identity == self._known.get(name)
+        identity = saving.identity(name)
+        return identity is not None and identity == self._known.get(name)
 
     def _is_like_known(self, name: str) -> bool:
         """Says whether the file has the folder and the suffix of the newest path that the script has saved to."""

@@ -75,11 +75,9 @@ class OldFiles:
         is_new_main = settings.is_main_now and settings.rank != 0
         is_first = (name, is_new_main) not in self._replaced
         self._replaced.add((name, is_new_main))
-        was_found = (
-            settings.rank != settings.local
-            and (found := saving.identity(name)) is not None
-            and found[1] < self._start_time * 1e9
-        )
+        has_joined = settings.rank != settings.local
+        identity = saving.identity(name) if has_joined else None
+        was_found = identity is not None and identity[1] < self._start_time * 1e9
         return is_first and (self._is_restarted or settings.is_resumed or is_new_main or was_found)
 
     @functools.cached_property

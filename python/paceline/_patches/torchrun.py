@@ -10,7 +10,7 @@ import functools
 import os
 import urllib.parse
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from torch import distributed
 from torch.nn.parallel import DistributedDataParallel
@@ -18,6 +18,9 @@ from torch.nn.parallel import DistributedDataParallel
 from paceline import _compat, _patches
 from paceline._base.backend import Backend, Effect
 from paceline.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from torch._C._distributed_c10d import Store
 
 
 def install() -> None:
@@ -40,7 +43,9 @@ def report_batch(backend: Backend, samples: int) -> None:
         )
 
 
-def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -> Iterator[Any]:
+def _rendezvous(
+    original: Callable[..., Iterator[tuple[Store, int, int]]], url: str, **options: object
+) -> Iterator[tuple[Store, int, int]]:
     """A group of one meets in memory, so the workers do not compete for the script's port or file."""
     query = dict(urllib.parse.parse_qsl(urllib.parse.urlparse(url).query))
     size = query.get("world_size") or os.environ.get("WORLD_SIZE")
@@ -49,11 +54,11 @@ def _rendezvous(usual: Callable[..., Iterator[Any]], url: str, **options: Any) -
             "init_process_group() needs the variables of torchrun, such as WORLD_SIZE", "add --torchrun-env"
         )
     if int(size) != 1:
-        return usual(url, **options)
+        return original(url, **options)
     return iter([(distributed.HashStore(), 0, 1)])  # type: ignore[attr-defined]
 
 
-def _forward(self: DistributedDataParallel, *inputs: Any, **kwargs: Any) -> Any:
+def _forward(self: DistributedDataParallel, *inputs: object, **kwargs: object) -> object:
     """Leaves out DDP's reducer, which would overwrite the run's mean with this worker's own gradient."""
     if (size := self.process_group.size()) > 1:
         raise InvalidArgument(

@@ -52,14 +52,14 @@ def belongs_to(group: int) -> bool:
 @contextlib.contextmanager
 def lend(group: int) -> Iterator[None]:
     """Puts a process group in the foreground, as a shell does."""
-    usual = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+    original = signal.signal(signal.SIGTTOU, signal.SIG_IGN)
     try:
         os.tcsetpgrp(0, group)
         os.killpg(group, signal.SIGCONT)  # It has stopped if it asked too early.
         yield
     finally:
         os.tcsetpgrp(0, os.getpgrp())
-        signal.signal(signal.SIGTTOU, usual)
+        signal.signal(signal.SIGTTOU, original)
 
 
 def size(count: int) -> str:
