@@ -18,7 +18,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import torch
 from torch import nn
@@ -29,7 +29,7 @@ import paceline
 STEPS = 20
 _GPUS = {"cuda": "nccl", "xpu": "xccl"}  # Device types, and their backends for DDP.
 _BATCH, _WORDS, _WIDTH = 16, 64, 256
-# Job of the default case on GPUs. A shorter job would not repay the start of a second card.
+# Job of the default case on GPUs. A shorter job would not repay the start of a second GPU.
 _LONG_STEPS, _LARGE_BATCH = 300, 128
 _FAULT_STEP, _STALL_SECONDS = 7, 3
 _SAMPLE_SECONDS = 0.03  # Sleep in the cases with a fault, so that the second worker returns before the end.
@@ -47,7 +47,7 @@ class Case(NamedTuple):
 OVER_TLS, IN_COLLECTIVE = Case("float32", "tls"), Case("float32", "collective")
 BFLOAT16, FLOAT16 = Case("bfloat16", tolerance=0.05), Case("float16, scaler", tolerance=0.01)
 FUSED, COMPILED, STALL = Case("fused AdamW"), Case("compiled"), Case("one stall", "collective")
-# Through the ReLUs, imitated TF32 causes an error of 0.03. One lost sample in each batch causes 0.2.
+# Through the ReLUs, emulated TF32 causes an error of 0.03. One lost sample in each batch causes 0.2.
 CONVOLUTIONS = Case("convolutions", tolerance=0.08)
 OUT_OF_MEMORY, DEFAULTS = Case("out of memory"), Case("default settings")
 CASES = (OVER_TLS, IN_COLLECTIVE, BFLOAT16, FLOAT16, FUSED, COMPILED, CONVOLUTIONS, STALL, OUT_OF_MEMORY, DEFAULTS)
@@ -60,54 +60,55 @@ def device() -> torch.device:
     return torch.device("cuda" if torch.cuda.is_available() else "mps" if torch.backends.mps.is_available() else "cpu")
 
 
-def cards() -> list[str]:
-    """Returns the name and the memory of each GPU, in PyTorch's order. Any other device counts as one card."""
+def gpus() -> list[str]:
+    """Returns the name and the memory of each GPU, in PyTorch's order. Any other device counts as one GPU."""
     kind = device().type
     if kind not in _GPUS:
         return [kind]
     module = getattr(torch, kind)
     return [
-        f"{card.name}, {card.total_memory / 2**30:.1f} GiB"
-        for card in map(module.get_device_properties, range(module.device_count()))
+        f"{gpu.name}, {gpu.total_memory / 2**30:.1f} GiB"
+        for gpu in map(module.get_device_properties, range(module.device_count()))
     ]
 
 
-def train(name: str, way: str, card: str = "0") -> None:
+def train(name: str, way: str, gpu: str = "0") -> None:
     """The script of one worker.
 
-    Under DDP, `card` is also the rank. Under Paceline, each worker sees its own card as card 0.
+    Under DDP, `gpu` is also the rank. Under Paceline, each worker sees its own GPU as GPU 0.
     """
-    place = _use_card(int(card))
+    place = _use_gpu(int(gpu))
     if way == "DDP":
-        _join_ddp(int(card))
+        _join_ddp(int(gpu))
     torch.manual_seed(0)
     model, loader = _convolutional_job() if name == CONVOLUTIONS.name else _transformer_job(name)
     model.to(place, torch.bfloat16 if name == BFLOAT16.name else torch.float32)
     first = _weights_of(model)
-    # With ReLUs, a high rate lets rounding grow from step to step.
-    rate = 0.001 if name == CONVOLUTIONS.name else 0.05
+    # With ReLUs, a high learning rate lets rounding grow from step to step.
+    learning_rate = 0.001 if name == CONVOLUTIONS.name else 0.05
     # Adam would hide a wrong scale.
-    optimizer: torch.optim.Optimizer = torch.optim.SGD(model.parameters(), lr=rate, momentum=0.9)
+    optimizer: torch.optim.Optimizer = torch.optim.SGD(model.parameters(), lr=learning_rate, momentum=0.9)
     if name == FUSED.name:
         optimizer = torch.optim.AdamW(model.parameters(), eps=1e-5, fused=True)
     scaler = torch.amp.GradScaler(place.type, init_scale=256, growth_interval=7, enabled=name == FLOAT16.name)
     if name == COMPILED.name:
-        model = torch.compile(model)
+        model = cast("nn.Module", torch.compile(model))
     if way == "DDP":
         model = nn.parallel.DistributedDataParallel(model)
     if way == "Paceline" and name == DEFAULTS.name:
         paceline.prepare(model, optimizer, loader)
     elif way == "Paceline":
         paceline.prepare(model, optimizer, loader, scaler, split_batches=True, depends_on_iteration_count=False)
-    is_second = paceline.rank() > 0 if way == "Paceline" else (way, card) == ("DDP", "1")
-    small_card = _SmallCard(place, is_second) if (name, way) == (OUT_OF_MEMORY.name, "Paceline") else None
+    is_second = paceline.rank() > 0 if way == "Paceline" else (way, gpu) == ("DDP", "1")
+    small_gpu = _SmallGpu(place, is_second) if (name, way) == (OUT_OF_MEMORY.name, "Paceline") else None
+    half = 1 if is_second else 0  # Under DDP, each rank trains one half of each batch.
     times = [time.perf_counter()]
     for number, batch in enumerate(loader):
-        inputs, labels = ((tensor.chunk(2)[is_second] if way == "DDP" else tensor).to(place) for tensor in batch)
+        inputs, labels = ((tensor.chunk(2)[half] if way == "DDP" else tensor).to(place) for tensor in batch)
         if name == STALL.name:
             time.sleep(_STALL_SECONDS if is_second and number == _FAULT_STEP else _SAMPLE_SECONDS * len(inputs))
-        if small_card:
-            small_card.take(len(inputs))
+        if small_gpu:
+            small_gpu.take(len(inputs))
         optimizer.zero_grad()
         with torch.autocast(place.type, torch.float16) if scaler.is_enabled() else contextlib.nullcontext():
             loss = nn.functional.cross_entropy(model(inputs).flatten(0, -2).float(), labels.flatten())
@@ -122,14 +123,14 @@ def train(name: str, way: str, card: str = "0") -> None:
     step = statistics.median(end - begin for begin, end in itertools.pairwise(times))
     if not is_second:
         result = {"change": _weights_of(model) - first, "seconds": seconds, "step_seconds": step}
-        torch.save(result | {"has_recovered": _SmallCard.RECOVERED.exists()}, "result.pt")
+        torch.save(result | {"has_recovered": _SmallGpu.RECOVERED.exists()}, "result.pt")
     if way == "DDP":
         torch.distributed.barrier()
         os._exit(0)  # Destroying a process group sometimes hangs.
 
 
-def _transformer_job(name: str) -> tuple[Any, DataLoader[Any]]:
-    """The model is large enough for the gradient to travel during the backward pass."""
+def _transformer_job(name: str) -> tuple[nn.Module, DataLoader[tuple[torch.Tensor, ...]]]:
+    """The model is large enough to send its gradient during the backward pass."""
     is_gpu = device().type in _GPUS
     steps, batch = (_LONG_STEPS, _LARGE_BATCH) if is_gpu and name == DEFAULTS.name else (STEPS, _BATCH)
     if name == OUT_OF_MEMORY.name:
@@ -140,7 +141,7 @@ def _transformer_job(name: str) -> tuple[Any, DataLoader[Any]]:
     return model, DataLoader(TensorDataset(words, words), batch)
 
 
-def _convolutional_job() -> tuple[Any, DataLoader[Any]]:
+def _convolutional_job() -> tuple[nn.Module, DataLoader[tuple[torch.Tensor, ...]]]:
     """The model has group norm, because batch norm would give other weights on a divided batch."""
     channels, side, classes = 32, 8, 10
     images, labels = torch.randn(STEPS * _BATCH, 3, side, side), torch.randint(classes, [STEPS * _BATCH])
@@ -151,7 +152,7 @@ def _convolutional_job() -> tuple[Any, DataLoader[Any]]:
     return model, DataLoader(TensorDataset(images, labels), _BATCH)
 
 
-class _SmallCard:
+class _SmallGpu:
     """Lets the second worker run out of memory once. Files mark its progress, because its process starts again."""
 
     FULL, RECOVERED = pathlib.Path("full"), pathlib.Path("recovered")
@@ -181,16 +182,18 @@ class _SmallCard:
             time.sleep(0.1)
 
     def _too_many_bytes(self) -> int:
-        """A request just above the card's size also shows whether the driver spills into the host's memory, as under
+        """A request just above the GPU's size also shows whether the driver spills into the host's memory, as under
         WSL2.
         """
-        if self._place.type == "cuda" and not (card := torch.cuda.get_device_properties(self._place)).is_integrated:
-            return int(card.total_memory) + 2**20
+        if self._place.type == "cuda":
+            gpu = torch.cuda.get_device_properties(self._place)
+            if not gpu.is_integrated:
+                return int(gpu.total_memory) + 2**20
         return 2**60
 
 
-def _use_card(index: int) -> torch.device:
-    if len(cards()) == 1:
+def _use_gpu(index: int) -> torch.device:
+    if len(gpus()) == 1:
         return device()
     place = torch.device(device().type, index)
     getattr(torch, place.type).set_device(place)
@@ -198,7 +201,7 @@ def _use_card(index: int) -> torch.device:
 
 
 def _join_ddp(rank: int) -> None:
-    backend = _GPUS[device().type] if len(cards()) > 1 else "gloo"
+    backend = _GPUS[device().type] if len(gpus()) > 1 else "gloo"
     os.environ.update(GLOO_SOCKET_IFNAME="lo", NCCL_SOCKET_IFNAME="lo")
     torch.distributed.init_process_group(backend, f"file://{os.getcwd()}/store", rank=rank, world_size=2)
 
@@ -245,16 +248,16 @@ def compare(case: Case, program: str, with_ddp: bool) -> list[Row]:
         rows.append(row := Row(case.name, way, error, result["seconds"], result["step_seconds"]))
         if way == "Paceline":
             row.good, row.note = _judge(case, result, error <= case.tolerance)
-        elif way.startswith("card") and error > case.tolerance:
-            row.good, row.note = False, "the weights differ from those of card 0, without Paceline"
+        elif way.startswith("GPU") and error > case.tolerance:
+            row.good, row.note = False, "the weights differ from those of GPU 0, without Paceline"
     return rows
 
 
 def _ways(case: Case, program: str, with_ddp: bool) -> dict[str, list[list[str]]]:
     """Returns the commands of each training. The first training is the reference."""
-    script, count = ["train.py", case.name], len(cards())
+    script, count = ["train.py", case.name], len(gpus())
     if case == DEFAULTS:
-        ways = {f"card {index}": [[sys.executable, *script, "alone", str(index)]] for index in range(count)}
+        ways = {f"GPU {index}": [[sys.executable, *script, "alone", str(index)]] for index in range(count)}
         options = [] if count > 1 else ["-np", "2"]
     else:
         ways = {"one worker": [[sys.executable, *script, "alone"]]}
@@ -265,16 +268,18 @@ def _ways(case: Case, program: str, with_ddp: bool) -> dict[str, list[list[str]]
 
 
 def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool, str]:
-    """Right weights alone prove little, because the run survives a failure by another route or with one worker."""
+    """Correct weights alone prove little, because the run survives a failure by another route or with one worker."""
     summary = result["summary"]
-    may_choose = case == DEFAULTS  # The run may then let a worker sit out.
+    may_choose = case == DEFAULTS  # The run may then leave a worker idle.
     was_full = case == OUT_OF_MEMORY and any(failure["cause"] == "memory" for failure in summary["failures"])
+    expected_failures = 1 if was_full else 0
+    trained_workers = [steps for steps in summary["steps"] if steps > 0]
     problems = {
         "the weights differ": not has_weights,
         "an audit has failed": summary["audits"]["failed"],
-        "a process has failed": len(summary["failures"]) > int(was_full),
-        "a worker has not trained": not may_choose and sum(steps > 0 for steps in summary["steps"]) < 2,
-        "the run has seen no lack of memory": case == OUT_OF_MEMORY and not was_full,
+        "a process has failed": len(summary["failures"]) > expected_failures,
+        "a worker has not trained": not may_choose and len(trained_workers) < 2,
+        "the run has seen no out-of-memory error": case == OUT_OF_MEMORY and not was_full,
         "the worker has not come back": was_full and not result["has_recovered"],
         "no all-reduce has worked": case.exchange == "collective" and not summary["collective_exchanges"],
         "nobody has taken over": case == STALL and not summary["stalls"],
@@ -320,20 +325,20 @@ def _run(commands: list[list[str]]) -> dict[str, Any]:
 
 
 def gain(rows: Sequence[Row]) -> list[str]:
-    """Returns sentences that say what the cards can gain together, from the trainings with default settings."""
+    """Returns sentences that say what the GPUs can gain together, from the trainings with default settings."""
     timed = {
         row.way: (row.step_seconds, row.seconds)
         for row in rows
         if row.case == DEFAULTS.name and row.step_seconds and row.seconds
     }
-    alone = {way: times for way, times in timed.items() if way.startswith("card")}
+    alone = {way: times for way, times in timed.items() if way.startswith("GPU")}
     if not alone:
         return []
     lines = [
         "Alone, a step takes " + ", ".join(f"{1000 * step:.1f} ms on {way}" for way, (step, _) in alone.items()) + "."
     ]
     if len(alone) == 1:
-        return [*lines, "Sharing needs a second card or another machine to gain time."]
+        return [*lines, "Sharing needs a second GPU or another machine to gain time."]
     fastest = min(alone, key=alone.__getitem__)
     best_step, best_seconds = alone[fastest]
     speeds = [best_step / step for step, _ in alone.values()]

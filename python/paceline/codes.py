@@ -13,10 +13,10 @@ True
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from paceline import _paceline
 from paceline.errors import InvalidArgument
@@ -24,9 +24,11 @@ from paceline.sync import _count, _text
 
 __all__ = ["Code", "CodeEntry", "Sketch", "codes"]
 
+_Floats = NDArray[numpy.float32 | numpy.float64]
+
 
 class CodeEntry(NamedTuple):
-    """A built-in code, with an `example` of its spelling, its `doc` and its `source`."""
+    """A built-in code, with an `example` of its spec, its `doc` and its `source`."""
 
     example: str
     doc: str
@@ -47,7 +49,7 @@ class Code:
     Parameters
     ----------
     spec
-        The code, as `paceline list codes` spells it: `"grouped:s=1"`, `"ye_abbe:s=1,d=3"`.
+        The code, as `paceline list codes` shows it: `"grouped:s=1"`, `"ye_abbe:s=1,d=3"`.
     workers
         The number n of workers, from 1 to 1024.
     seed
@@ -96,7 +98,7 @@ class Code:
             weights = numpy.array(self._code.encoding_of(worker))
             self.encoding[worker, held] = weights.reshape(len(held), self.components)
 
-    def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
+    def encode(self, worker: int, gradients: ArrayLike) -> _Floats:
         """Returns the payload that a worker sends, with the shape `[ceil(size / m)]`.
 
         `gradients` has the shape `[k, size]`. Only the rows of the worker's own partitions matter.
@@ -105,7 +107,7 @@ class Code:
         gradients = _real("gradients", gradients)
         if gradients.ndim != 2 or len(gradients) != self.partitions:
             raise InvalidArgument(
-                f"gradients has the shape {gradients.shape}", f"({self.partitions}, size): a row a partition"
+                f"gradients has the shape {gradients.shape}", f"({self.partitions}, size): one row for each partition"
             )
         held = self.assignment[worker]
         mine = gradients[held]
@@ -115,7 +117,7 @@ class Code:
         parts = padded.reshape(len(mine), self.components, length)
         return numpy.asarray(numpy.einsum("pc,pcl->l", self.encoding[worker, held], parts), mine.dtype)
 
-    def decoding(self, survivors: Any) -> NDArray[Any]:
+    def decoding(self, survivors: Iterable[int]) -> _Floats:
         """Returns the weights `[m, len(survivors)]` that turn the survivors' payloads into the sum's components.
 
         `survivors` lists workers in ascending order. If they are too few, this raises `Unavailable`.
@@ -125,7 +127,7 @@ class Code:
         workers = [_count("survivors", survivor, 0, self.workers - 1) for survivor in survivors]
         return numpy.array(self._code.decoding_of(workers)).reshape(self.components, len(workers))
 
-    def decode(self, payloads: Mapping[int, Any] | Sequence[Any], size: int) -> NDArray[Any]:
+    def decode(self, payloads: Mapping[int, ArrayLike] | Sequence[ArrayLike], size: int) -> _Floats:
         """Returns the sum of all partitions' gradients, with the shape `[size]`.
 
         `payloads` maps each surviving worker to its result of `encode`. A list or an array must have the payloads of
@@ -154,10 +156,10 @@ class Code:
         return f"<code {self.spec} of {self.workers} workers>"
 
 
-def _real(name: str, numbers: Any) -> NDArray[Any]:
-    """float32 as it is, all else as float64."""
+def _real(name: str, values: ArrayLike) -> _Floats:
+    """Keeps float32, and converts all other real types to float64."""
     try:
-        array = numpy.asarray(numbers)
+        array = numpy.asarray(values)
     except ValueError:
         raise InvalidArgument(f"{name} has rows of different lengths", "give an array") from None
     if array.dtype.kind not in "biuf":
@@ -165,7 +167,7 @@ def _real(name: str, numbers: Any) -> NDArray[Any]:
     return array if array.dtype == numpy.float32 else array.astype(numpy.float64)
 
 
-def _by_worker(payloads: Any, workers: int) -> dict[int, Any]:
+def _by_worker(payloads: Mapping[int, ArrayLike] | Sequence[ArrayLike], workers: int) -> dict[int, ArrayLike]:
     if not isinstance(payloads, Mapping):
         try:
             payloads = dict(enumerate(payloads))
@@ -195,7 +197,7 @@ class Sketch:
         self.rank = _count("rank", rank, 1, min(self.shape))
         self._sketch = _paceline.LayerSketch(code._code, *self.shape, self.rank, _count("seed", seed, 0, 2**64 - 1))
 
-    def encode(self, worker: int, gradients: Any) -> NDArray[Any]:
+    def encode(self, worker: int, gradients: ArrayLike) -> _Floats:
         """Returns the payload that a worker sends. `gradients` has the shape `[k, rows, columns]`."""
         array = _real("gradients", gradients).astype(numpy.float32)
         if array.shape != (self.code.partitions, *self.shape):
@@ -206,7 +208,7 @@ class Sketch:
             raise InvalidArgument("gradients holds NaN or infinity", "give finite numbers")
         return numpy.frombuffer(self._sketch.encode(worker, mine), numpy.float32).copy()
 
-    def decode(self, payloads: Mapping[int, Any] | Sequence[Any]) -> NDArray[Any]:
+    def decode(self, payloads: Mapping[int, ArrayLike] | Sequence[ArrayLike]) -> _Floats:
         """Returns the sum of all partitions' gradients, with the shape `[rows, columns]`.
 
         If the sum has a higher rank than the sketch, this raises `InvalidArgument`.

@@ -26,7 +26,7 @@ from paceline._state.sparse import MAX_DEPTH
 from paceline._state.tensors import FlatModel
 from paceline._trial import device
 
-_DELAY = 0.005  # Least seconds for which the device lags behind the host, so that a missing wait shows.
+_DELAY = 0.005  # Minimum seconds for which the device lags behind the host, so that a missing wait shows.
 
 
 @functools.cache
@@ -46,7 +46,7 @@ def _slow_matrix(place: torch.device) -> torch.Tensor:
 def _cross(place: torch.device, traffic: str) -> torch.Tensor:
     """Copies tensors of mixed types as a run does, and returns all that has arrived.
 
-    No device may round these numbers differently.
+    No device may round these values differently.
     """
     torch.manual_seed(0)
     kinds = [
@@ -115,10 +115,10 @@ def _gpu_software() -> list[str]:
 
 def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     """Returns a finding, as `paceline doctor --json` prints it. `program` is the path of `paceline`."""
-    usual_cases = [_trial.OVER_TLS, _trial.IN_COLLECTIVE] if Placement.of([device()]).backend else [_trial.OVER_TLS]
+    default_cases = [_trial.OVER_TLS, _trial.IN_COLLECTIVE] if Placement.of([device()]).backend else [_trial.OVER_TLS]
     rows = [
         row
-        for case in (_trial.CASES if has_all_cases else usual_cases)
+        for case in (_trial.CASES if has_all_cases else default_cases)
         for row in _trial.compare(case, program, has_all_cases)
     ]
     is_good = all(row.good for row in rows)
@@ -130,16 +130,16 @@ def examine(program: str, has_all_cases: bool) -> dict[str, object]:
     lines = [
         f"The trainings on {device().type} {'pass' if is_good else 'go wrong'}",
         ", ".join([version, *_gpu_software(), platform.platform(), f"{len(os.sched_getaffinity(0))} cores"]),
-        *(f"card {index}: {card}" for index, card in enumerate(_trial.cards())),
+        *(f"GPU {index}: {gpu}" for index, gpu in enumerate(_trial.gpus())),
         *_trial.gain(rows),
         *_trial.table(rows),
         "The error is the distance from one worker's weights, over the distance that they have moved.",
     ]
     copied = () if device().type == "cpu" else ("gradients", "merges")
     for traffic in copied:
-        usual, blocking = compare_copies(traffic, False), compare_copies(traffic, True)
-        lines.append(f"{traffic}, mixed dtypes: usual copies {usual}, blocking copies {blocking}")
-        if (usual, blocking) != ("right", "right"):
+        default, blocking = compare_copies(traffic, False), compare_copies(traffic, True)
+        lines.append(f"{traffic}, mixed dtypes: default copies {default}, blocking copies {blocking}")
+        if (default, blocking) != ("right", "right"):
             way_out = f", and set {transfers.BLOCKING}=1 on this machine" if blocking == "right" else ""
             finding |= {"good": False, "fix": f"paste this output into a bug report{way_out}"}
     return finding | {"what": "\n       ".join(lines)}

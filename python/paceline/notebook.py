@@ -41,7 +41,7 @@ _ERRORS: dict[int, type[Error]] = {2: InvalidArgument, 3: Corruption, 5: Refused
 
 def notebook_launcher(
     function: Callable[..., _T],
-    args: Sequence[Any] = (),
+    args: Sequence[object] = (),
     num_processes: int | None = None,
     *,
     options: Sequence[str] = (),
@@ -97,13 +97,13 @@ def notebook_launcher(
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """It keeps the name of a function's cell, which cloudpickle removes. The workers have the same Python."""
 
-    def reducer_override(self, value: object) -> Any:
+    def reducer_override(self, value: object) -> object:
         if isinstance(value, types.CodeType):
             return marshal.loads, (marshal.dumps(value),)
         return super().reducer_override(value)
 
 
-def _write_call(folder: pathlib.Path, function: Callable[..., object], args: Sequence[Any]) -> None:
+def _write_call(folder: pathlib.Path, function: Callable[..., object], args: Sequence[object]) -> None:
     # The source of a cell is in no file. Without it, a worker's traceback would show no code.
     cells = {name: entry for name, entry in linecache.cache.items() if len(entry) > 1 and entry[1] is None}
     with (folder / "call").open("wb") as file:
@@ -119,7 +119,7 @@ def _write_call(folder: pathlib.Path, function: Callable[..., object], args: Seq
             ) from error
 
 
-def _read_result(folder: pathlib.Path) -> Any:
+def _read_result(folder: pathlib.Path) -> object:
     if not (folder / "result").exists():
         return None
     with (folder / "result").open("rb") as file:

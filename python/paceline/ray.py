@@ -8,7 +8,6 @@ import os
 import pathlib
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 import pandas
 import pyarrow.fs
@@ -24,7 +23,7 @@ __all__ = ["Trainer", "report"]
 _SCRIPT = "paceline_train_fn.py"
 
 
-def report(metrics: Mapping[str, Any], checkpoint: ray.train.Checkpoint | None = None) -> None:
+def report(metrics: Mapping[str, object], checkpoint: ray.train.Checkpoint | None = None) -> None:
     """Reports results from the training function, in place of `ray.train.report`.
 
     Only the main worker's reports count.
@@ -61,8 +60,8 @@ class Trainer:
         It does what your script does, with `paceline.prepare`. Use `report`, `paceline.rank` and `paceline.size` in
         it. `ray.train.report` and `ray.train.get_context` work only under Ray's own trainers.
     workers
-        The least and the most workers, or one number for both. Training begins when the least number has a place. The
-        others join when the cluster has room.
+        The minimum and maximum number of workers, or one number for both. Training begins when Ray has placed the
+        minimum. The others join when the cluster has room.
     config
         The argument of `train_fn`. With None, `train_fn` gets no argument.
     resources
@@ -92,15 +91,15 @@ class Trainer:
         train_fn: Callable[..., object],
         workers: int | tuple[int, int] = 1,
         *,
-        config: Mapping[str, Any] | None = None,
+        config: Mapping[str, object] | None = None,
         resources: Mapping[str, float] | None = None,
         storage_path: str | os.PathLike[str] = "~/ray_results",
         storage_filesystem: pyarrow.fs.FileSystem | None = None,
         options: Sequence[str] = (),
         max_failures: int = 3,
     ) -> None:
-        least, most = self._workers = (workers, workers) if isinstance(workers, int) else workers
-        if not 1 <= least <= most:
+        min_workers, max_workers = self._workers = (workers, workers) if isinstance(workers, int) else workers
+        if not 1 <= min_workers <= max_workers:
             raise InvalidArgument(
                 f"workers = {workers} is not a range that begins at 1 or more", "write workers=(2, 8)"
             )

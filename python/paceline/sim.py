@@ -23,6 +23,7 @@ from paceline.sync import SyncPolicy, _count, _factory
 
 if TYPE_CHECKING:
     import matplotlib.axes
+    import numpy
     import pandas
     from numpy.typing import NDArray
 
@@ -37,7 +38,7 @@ def profiles() -> list[Cluster]:
     return list(_paceline.profiles())
 
 
-def cluster(source: str | os.PathLike[str] | Mapping[str, Any] | int) -> Cluster:
+def cluster(source: str | os.PathLike[str] | Mapping[str, object] | int) -> Cluster:
     """Returns a cluster for `compare`.
 
     Parameters
@@ -64,7 +65,7 @@ def cluster(source: str | os.PathLike[str] | Mapping[str, Any] | int) -> Cluster
             raise InvalidArgument("a number in it is NaN or infinite", "give finite numbers", "source") from None
         try:
             return _paceline.parse_cluster(text, "cluster")
-        except InvalidArgument as error:  # it names a line of a text that the caller has never seen
+        except InvalidArgument as error:  # It names a line of JSON that the caller has never seen.
             raise InvalidArgument(error.what, error.fix, "source") from None
     for profile in profiles():
         if profile.name == source:
@@ -72,12 +73,12 @@ def cluster(source: str | os.PathLike[str] | Mapping[str, Any] | int) -> Cluster
     return _cluster_of_file(Path(source))
 
 
-def _plain(value: Any) -> Any:
-    """NumPy's numbers and arrays as Python's."""
+def _plain(value: Any) -> object:
+    """Converts NumPy's scalars and arrays to Python's numbers and lists."""
     if hasattr(value, "tolist"):
         plain = value.tolist()
         return float(plain) if type(plain) is type(value) else plain  # Python has no longdouble
-    raise TypeError(f"source: {value!r} is neither a number nor a text nor a list or dict of them")
+    raise TypeError(f"source: {value!r} is not a number, a string, a list or a dict")
 
 
 def _cluster_of_file(path: Path) -> Cluster:
@@ -126,7 +127,7 @@ class PolicyOutcome:
     decisions_sha256: str | None
 
 
-_PUSH = {  # a column of every push: its type in the extension's bytes
+_PUSH = {  # The dtype of each column of pushes, as the extension returns it.
     "worker": "<u4",
     "step": "<u8",
     "start": "<f8",
@@ -153,7 +154,7 @@ class Comparison:
     def __init__(self, result: Any, asked: Sequence[str]) -> None:
         self._result = result
         self.failed: dict[str, str] = {asked[index]: why for index, why in result.failed}
-        # The spellings of `policies` as they were given.
+        # The specs of `policies` as they were given.
         self._asked = [name for name in asked if name not in self.failed]
         values = self.to_dict()
         names = {field.name for field in fields(PolicyOutcome)}
@@ -179,22 +180,22 @@ class Comparison:
         raise KeyError(f"{policy}: {why}")
 
     def __getitem__(self, policy: str) -> PolicyOutcome:
-        """By its full spelling, or as it was asked for."""
+        """Returns the outcome of a policy, by its full spec or by the name that `compare` has got."""
         return self.policies[self._index(policy)]
 
     def __iter__(self) -> Iterator[str]:
-        """The full spellings of the policies that have metrics."""
+        """Yields the full specs of the policies that have metrics."""
         return (outcome.policy for outcome in self.policies)
 
     def __contains__(self, policy: object) -> bool:
         return policy in (*self, *self._asked)
 
-    def pushes(self, policy: str) -> dict[str, NDArray[Any]]:
+    def pushes(self, policy: str) -> dict[str, NDArray[numpy.int64 | numpy.float64]]:
         """Returns all pushes of the first seed in the order of their updates, as arrays of equal length.
 
         - `worker` and `step` name the push.
-        - `start`, `end` and `applied` are virtual seconds. They say when the worker was released, when all servers had the push, and
-          when the push was in the model.
+        - `start`, `end` and `applied` are virtual seconds. They say when the worker was released, when all servers
+          had the push, and when the push was in the model.
         - `version` is that of the parameters which the worker used. `staleness` counts the updates since then.
 
         Pushes that were never applied come last, and their `applied` is NaN. `split` makes no pushes.
@@ -206,7 +207,7 @@ class Comparison:
 
         columns = self._result.pushes(self._index(policy))
         return {
-            # With a sign: differences of unsigned numbers wrap around.
+            # Signed, because differences of unsigned integers wrap around.
             name: numpy.frombuffer(columns[name], kind).astype(float if kind == "<f8" else numpy.int64)
             for name, kind in _PUSH.items()
         }
@@ -234,15 +235,15 @@ class Comparison:
     def plot_steps(
         self, policy: str, seconds: float | None = None, ax: matplotlib.axes.Axes | None = None
     ) -> matplotlib.axes.Axes:
-        """Draws a lane with the steps of each worker. Pale steps were never applied.
+        """Draws a timeline of each worker's steps. Pale steps were never applied.
 
         In a gap the worker waits, or the policy has cancelled its step. The chart shows the first `seconds`, by
         default twenty mean steps.
         """
         pushes = self.pushes(policy)
         length = pushes["end"] - pushes["start"]
-        usual = 20 * float(length.mean()) if len(length) else 1.0
-        until = usual if seconds is None else _seconds(seconds)
+        default = 20 * float(length.mean()) if len(length) else 1.0
+        until = default if seconds is None else _seconds(seconds)
         ax = _axes(ax)
         for worker in range(self.workers):
             mine = (pushes["worker"] == worker) & (pushes["start"] < until)
@@ -269,15 +270,15 @@ class Comparison:
         return ax
 
     def __str__(self) -> str:
-        """Returns a line for each policy: batches a second, the share of waiting, and staleness."""
+        """Returns a line for each policy: batches/s, the share of waiting time, and staleness."""
         width = max(len("policy"), *(len(outcome.policy) for outcome in self.policies))
         lines = [f"{'policy':{width}}  batches/s  waiting  staleness p50/p95/max"]
         for outcome in self.policies:
-            late = "/".join(f"{outcome.staleness[q]:.0f}" for q in ("p50", "p95", "max"))
+            staleness = "/".join(f"{outcome.staleness[q]:.0f}" for q in ("p50", "p95", "max"))
             accuracy = "" if outcome.test_accuracy is None else f"  accuracy {outcome.test_accuracy:.4f}"
             lines.append(
                 f"{outcome.policy:{width}}  {outcome.batches_per_second:9.2f}  {outcome.wait_share_mean:7.1%}  "
-                f"{late}{accuracy}"
+                f"{staleness}{accuracy}"
             )
         return "\n".join([*lines, *(f"{policy}: {why}" for policy, why in self.failed.items())])
 
@@ -298,7 +299,7 @@ def _pandas() -> Any:
     return pandas
 
 
-def _axes(ax: Any) -> matplotlib.axes.Axes:
+def _axes(ax: matplotlib.axes.Axes | None) -> matplotlib.axes.Axes:
     try:
         from matplotlib import pyplot
     except ImportError:
@@ -310,7 +311,7 @@ def _axes(ax: Any) -> matplotlib.axes.Axes:
     return cast("matplotlib.axes.Axes", ax)
 
 
-def _seconds(value: Any) -> float:
+def _seconds(value: float) -> float:
     try:
         if isinstance(value, (bool, str)):
             raise TypeError
@@ -322,7 +323,7 @@ def _seconds(value: Any) -> float:
     return number
 
 
-def _toml(value: Any) -> str:
+def _toml(value: object) -> str:
     if hasattr(value, "tolist"):  # NumPy's
         value = _plain(value)
     if isinstance(value, float) and not math.isfinite(value):
@@ -332,7 +333,7 @@ def _toml(value: Any) -> str:
     if isinstance(value, (list, tuple)):
         return "[" + ", ".join(map(_toml, value)) + "]"
     if not isinstance(value, (str, int, float)):
-        raise TypeError(f"train: {value!r} is among its values; give numbers, texts, lists or dicts")
+        raise TypeError(f"train: {value!r} is among its values; give numbers, strings, lists or dicts")
     return json.dumps(value)
 
 
@@ -346,8 +347,8 @@ _ELSEWHERE = {
 }
 
 
-def _dotted(settings: Mapping[str, Any], table: str = "") -> Iterator[tuple[str, Any]]:
-    """{"train": {"samples": 1}} as {"train.samples": 1}."""
+def _dotted(settings: Mapping[str, object], table: str = "") -> Iterator[tuple[str, object]]:
+    """Yields {"train": {"samples": 1}} as {"train.samples": 1}."""
     for key, value in settings.items():
         if isinstance(value, Mapping) and not table and "." not in str(key):
             yield from _dotted(value, f"{key}.")
@@ -355,7 +356,7 @@ def _dotted(settings: Mapping[str, Any], table: str = "") -> Iterator[tuple[str,
             yield f"{table}{key}", os.fspath(value) if isinstance(value, os.PathLike) else value
 
 
-def _training(train: Any) -> tuple[str, list[str]] | None:
+def _training(train: object) -> tuple[str, list[str]] | None:
     if train is None:
         return None
     if isinstance(train, Mapping):
@@ -371,7 +372,7 @@ def _training(train: Any) -> tuple[str, list[str]] | None:
     raise TypeError(f"train is {train!r}; it must be a configuration file or a dict of settings")
 
 
-def _candidates(policies: Any) -> list[tuple[str, Callable[[], object] | None]]:
+def _candidates(policies: Sequence[Candidate]) -> list[tuple[str, Callable[[], object] | None]]:
     if isinstance(policies, str) or callable(policies) or not isinstance(policies, Iterable):
         raise TypeError(f"policies is {policies!r}; it must be a list: ['bsp', MyPolicy]")
     candidates: list[tuple[str, Callable[[], object] | None]] = []
@@ -386,7 +387,7 @@ def compare(
     cluster: Cluster,
     policies: Sequence[Candidate],
     *,
-    train: str | os.PathLike[str] | Mapping[str, Any] | None = None,
+    train: str | os.PathLike[str] | Mapping[str, object] | None = None,
     steps: int | None = None,
     seconds: float | None = None,
     seeds: int = 1,
@@ -399,7 +400,7 @@ def compare(
     cluster
         A result of `paceline.sim.cluster`.
     policies
-        Spellings, classes, or functions that make a policy: `["bsp", "ssp:3", MyPolicy, lambda: MyPolicy(2)]`.
+        Spec strings, classes, or functions that make a policy: `["bsp", "ssp:3", MyPolicy, lambda: MyPolicy(2)]`.
     train
         Computes real gradients, so that each policy gets an accuracy. Give a configuration file of `paceline train`,
         or settings such as `{"train.samples": 60_000}` for a small network on generated data. The model must be
@@ -431,7 +432,7 @@ def compare(
     """
     candidates = _candidates(policies)
     if not isinstance(cluster, Cluster):
-        raise TypeError(f"cluster is {cluster!r}, no cluster; make one by paceline.sim.cluster()")
+        raise TypeError(f"cluster is {cluster!r}; it must be a result of paceline.sim.cluster()")
     if not candidates:
         raise InvalidArgument("policies is empty", "name one: ['bsp']")
     if steps is not None and seconds is not None:

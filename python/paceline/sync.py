@@ -1,8 +1,7 @@
-"""Sync policies: when may a worker go on, and which gradients are applied?
+"""Synchronization policies decide when a worker may start its next step, and which gradients are applied.
 
-A policy is a state machine. It is told events (somebody joined, pushed or left) and answers each
-with a decision. The same events give the same decisions, live and simulated. Times are seconds
-since the run began.
+A policy is a state machine. It receives an event when a worker joins, pushes or leaves, and answers with a decision.
+The same events give the same decisions in a live run and in the simulator. Times are in seconds since the run began.
 
 Examples
 --------
@@ -43,7 +42,7 @@ __all__ = [
 
 
 class PushId(NamedTuple):
-    """Names one gradient. Sorted by worker, incarnation (one stay of the worker in the run) and step."""
+    """Identifies one gradient. A worker gets a new incarnation each time it joins. Ids sort by their fields."""
 
     worker: int
     incarnation: int
@@ -52,12 +51,12 @@ class PushId(NamedTuple):
 
 class _Event:
     def __str__(self) -> str:
-        return _paceline.event_text(*_told(self))
+        return _paceline.event_text(*_event_fields(self))
 
 
 @dataclass(frozen=True)
 class Joined(_Event):
-    """A worker comes in, or comes back."""
+    """A worker joins or rejoins."""
 
     worker: int
     now: float = 0.0
@@ -65,7 +64,7 @@ class Joined(_Event):
 
 @dataclass(frozen=True)
 class Pushed(_Event):
-    """Every server holds this gradient. A second push without a release is ignored."""
+    """All servers have received this gradient. A second push without a release is ignored."""
 
     worker: int
     step: int
@@ -79,10 +78,10 @@ class Pushed(_Event):
 
 @dataclass(frozen=True)
 class Left(_Event):
-    """A worker is gone, or there is no batch left for it. What it pushed before still counts.
+    """A worker has left, or has no more batches. Its earlier pushes still count.
 
-    With `may_return` its process may start again; then it comes back as `Joined`. If it is given up
-    instead, it leaves once more, for good.
+    With `may_return`, its process may restart, and a `Joined` follows. If the run gives the worker up instead, a
+    second and final `Left` follows.
     """
 
     worker: int
@@ -95,22 +94,22 @@ Event = Joined | Pushed | Left
 
 @dataclass
 class Decision:
-    """What must be done now, in this order.
+    """A policy's answer to an event. The run carries out the actions in this order.
 
     Parameters
     ----------
     apply : list of lists of PushId
-        The updates; each becomes the next version. An update is one push, or the mean of several,
-        sorted: ``apply=[sorted(pushes)]``.
+        The updates. Each one creates the next version of the model. An update is one push, or the mean of several
+        sorted pushes: ``apply=[sorted(pushes)]``.
     drop : list of PushId
-        These are never applied; their workers are told.
+        Pushes that are never applied. The run notifies their workers.
     release : list of int
-        These workers may start their next step from the newest version.
+        Workers that may start their next step from the newest version.
     reason : str
-        Why, for people. Empty: nothing was decided.
+        A human-readable explanation. It is empty if the policy has decided nothing.
     cancel : list of int
-        These workers stop their step, before others are released. Each is out of the run, gives its
-        samples back, and joins again when it has answered.
+        Workers that abort their step before others are released. Each one leaves the run, returns its samples, and
+        rejoins when it has answered.
     """
 
     apply: list[list[PushId]] = field(default_factory=list)
@@ -120,14 +119,14 @@ class Decision:
     cancel: list[int] = field(default_factory=list)
 
     def __str__(self) -> str:
-        """As the transcripts write it: "apply 0#0+1#0; release 0 1"."""
+        """Returns the form that transcripts use: "apply 0#0+1#0; release 0 1"."""
         fields = self.apply, self.drop, self.cancel, self.release, self.reason
         return _paceline.decision_text(_plain_fields("Decision", fields))
 
 
-def _told(event: _Event) -> tuple[str, tuple[int, int, int], float]:
+def _event_fields(event: _Event) -> tuple[str, tuple[int, int, int], float]:
     if not isinstance(event, (Joined, Pushed, Left)):
-        raise TypeError(f"{event!r} is no event; give a Joined, Pushed or Left")
+        raise TypeError(f"expected a Joined, Pushed or Left event, got {event!r}")
     worker = _count("worker", event.worker, 0, 2**32 - 1)
     try:
         now = float(event.now)
@@ -142,47 +141,47 @@ def _told(event: _Event) -> tuple[str, tuple[int, int, int], float]:
 
 
 def _count(name: str, value: Any, low: int, high: int) -> int:
-    """A whole number, NumPy's too."""
+    """Checks that the value is an integer from `low` to `high`. NumPy's integers count too."""
     try:
         number = operator.index(value)
     except TypeError:
         number = None
     if number is None or isinstance(value, bool):
-        raise TypeError(f"{name} is {value!r}; it must be a whole number")
+        raise TypeError(f"{name} is {value!r}; it must be an integer")
     if not low <= number <= high:
         raise InvalidArgument(f"{name} is {number}", f"{low} to {high}")
     return number
 
 
-def _text(name: str, value: Any) -> str:
+def _text(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{name} is {value!r}; it must be a str")
     return value
 
 
 class SyncPolicy:
-    """A policy that can be told events. `make_policy` gives the library's own."""
+    """A policy that receives events. `make_policy` returns the built-in ones."""
 
     def __init__(self, machine: Any) -> None:
         self._machine = machine
 
     @property
     def spec(self) -> str:
-        """Its spelling, as `make_policy` reads it: "ssp:3"."""
+        """The policy's specification, as `make_policy` takes it: "ssp:3"."""
         return str(self._machine.spec)
 
     def step(self, event: Event) -> Decision:
-        """Tells the policy of an event.
+        """Sends an event to the policy, and returns its decision.
 
-        Any event may come at any time. An event that makes no sense (a push of a worker that is not
-        in, a second join) changes nothing and gives an empty decision.
+        Events may arrive in any order. An invalid event, such as a second join or a push of a worker that has not
+        joined, changes nothing and gives an empty decision.
 
         Raises
         ------
         ContractError
-            If a policy of your own breaks the contract.
+            A custom policy has broken the contract.
         """
-        apply, drop, cancel, release, reason = self._machine.step(*_told(event))
+        apply, drop, cancel, release, reason = self._machine.step(*_event_fields(event))
         return Decision(
             [[PushId(*push) for push in pushes] for pushes in apply],
             [PushId(*push) for push in drop],
@@ -196,13 +195,13 @@ class SyncPolicy:
 
 
 class Policy(SyncPolicy):
-    """A policy of your own: derive from it and write `joined`, `pushed` and `left`.
+    """The base class of custom policies. Implement `joined`, `pushed` and `left`.
 
-    These methods see only events that make sense, and each returns a `Decision` with a reason.
+    These methods see only valid events, and each returns a `Decision` with a reason.
     `check_contract` tests whether the decisions are sound.
 
-    `spec` is the policy's name in comparisons; without one it is the name of the class. A policy with
-    `reserves_slots = True` is told with `away` that a worker may return; for others it has left.
+    `spec` is the policy's name in comparisons, and defaults to the name of the class. If a worker may return, a policy
+    with `reserves_slots = True` gets a call of `away`. Other policies get a call of `left`.
 
     Examples
     --------
@@ -228,51 +227,50 @@ class Policy(SyncPolicy):
         return type(self).__name__
 
     def joined(self, worker: int, now: float) -> Decision:
-        """The worker comes in, or comes back."""
+        """Handles a worker that joins or rejoins."""
         raise NotImplementedError(f"{type(self).__name__} has no joined(self, worker, now)")
 
     def pushed(self, push: PushId, now: float) -> Decision:
-        """A released worker's gradient is there. From here on the worker waits to be released."""
+        """Handles the gradient of a released worker. The worker now waits for its next release."""
         raise NotImplementedError(f"{type(self).__name__} has no pushed(self, push, now)")
 
     def left(self, worker: int, now: float) -> Decision:
-        """The worker is gone. Do not wait for it; its pushes still count."""
+        """Handles a worker that has left. Do not wait for it. Its pushes still count."""
         raise NotImplementedError(f"{type(self).__name__} has no left(self, worker, now)")
 
     def away(self, worker: int, now: float) -> Decision:
-        """Only with `reserves_slots`: the worker is gone but may return.
+        """Handles a worker that has left but may return. It is called only with `reserves_slots`.
 
-        Later comes `joined` when it is back, or `left` when it is given up.
+        `joined` follows when the worker is back, or `left` when the run gives it up.
         """
         return self.left(worker, now)
 
     def step(self, event: Event) -> Decision:
         if "_machine" not in self.__dict__:
-            # Weak: the policy owns the machine, which must not keep the policy alive.
+            # The policy owns the machine, so the machine gets only a weak reference.
             self._machine = _paceline.adopt(weakref.proxy(self))
         return super().step(event)
 
-    # What the extension calls: one of these for each event, and `_checked` if it cannot read the answer.
+    # The extension calls one of these for each event, and `_checked` if it cannot read the answer.
 
-    def _joined(self, worker: int, now: float) -> tuple[Any, ...]:
+    def _joined(self, worker: int, now: float) -> tuple[object, ...]:
         return _fields("joined", self, self.joined(worker, now))
 
-    def _pushed(self, worker: int, incarnation: int, step: int, now: float) -> tuple[Any, ...]:
+    def _pushed(self, worker: int, incarnation: int, step: int, now: float) -> tuple[object, ...]:
         return _fields("pushed", self, self.pushed(PushId(worker, incarnation, step), now))
 
-    def _left(self, worker: int, now: float) -> tuple[Any, ...]:
+    def _left(self, worker: int, now: float) -> tuple[object, ...]:
         return _fields("left", self, self.left(worker, now))
 
-    def _away(self, worker: int, now: float) -> tuple[Any, ...]:
+    def _away(self, worker: int, now: float) -> tuple[object, ...]:
         return _fields("away", self, self.away(worker, now))
 
-    def _checked(self, method: str, fields: tuple[Any, ...]) -> tuple[Any, ...]:
+    def _checked(self, method: str, fields: tuple[object, ...]) -> tuple[object, ...]:
         return _plain_fields(f"{type(self).__name__}.{method[1:]}()", fields)
 
 
-def _plain_fields(who: str, fields: tuple[Any, ...]) -> tuple[Any, ...]:
-    """A decision's fields with lists in place of other collections, and NumPy's numbers as Python's;
-    or an error that says what is wrong with them."""
+def _plain_fields(who: str, fields: tuple[object, ...]) -> tuple[object, ...]:
+    """Converts a decision's fields to lists and Python integers. Raises TypeError if a field is invalid."""
     apply, drop, cancel, release, reason = fields
     if not isinstance(reason, str):
         raise TypeError(f"{who}: reason is {reason!r}; it must be a str")
@@ -286,7 +284,7 @@ def _plain_fields(who: str, fields: tuple[Any, ...]) -> tuple[Any, ...]:
     )
 
 
-def _fields(method: str, policy: Policy, decision: object) -> tuple[Any, ...]:
+def _fields(method: str, policy: Policy, decision: object) -> tuple[object, ...]:
     if not isinstance(decision, Decision):
         raise TypeError(
             f"{type(policy).__name__}.{method}() returned {decision!r}; it must return a paceline.sync.Decision"
@@ -294,13 +292,13 @@ def _fields(method: str, policy: Policy, decision: object) -> tuple[Any, ...]:
     return decision.apply, decision.drop, decision.cancel, decision.release, decision.reason
 
 
-def _items(who: str, name: str, value: Any, what: str) -> Iterable[Any]:
+def _items(who: str, name: str, value: object, what: str) -> Iterable[Any]:
     if isinstance(value, Iterable) and not isinstance(value, (str, bytes, PushId)):
         return value
     raise TypeError(f"{who}: {name} is {value!r}; it must be a list of {what}")
 
 
-def _pushes(who: str, name: str, value: Any) -> list[PushId]:
+def _pushes(who: str, name: str, value: object) -> list[PushId]:
     if name != "drop" and isinstance(value, PushId):
         raise TypeError(f"{who}: {name} is a PushId; an update is a list of them: apply=[[push]]")
     pushes = list(_items(who, name, value, "PushId"))
@@ -320,7 +318,7 @@ def _is_number(value: Any, bits: int) -> bool:
         return False
 
 
-def _workers(who: str, name: str, value: Any) -> list[int]:
+def _workers(who: str, name: str, value: object) -> list[int]:
     workers = list(_items(who, name, value, "workers' ids"))
     for worker in workers:
         if not _is_number(worker, 32):
@@ -329,12 +327,12 @@ def _workers(who: str, name: str, value: Any) -> list[int]:
 
 
 def _factory(policy: str | Callable[[], SyncPolicy]) -> Callable[[], str | Policy]:
-    """What the extension calls for a fresh policy: gives a spelling or a `Policy`."""
+    """Returns the function from which the extension gets a fresh `Policy`, or the spec of a built-in one."""
     if isinstance(policy, str):
         return lambda: policy
     if not callable(policy):
         raise TypeError(
-            f"a policy is {policy!r}; give a spelling ('ssp:3'), a class derived "
+            f"a policy is {policy!r}; give a spec ('ssp:3'), a class derived "
             "from paceline.sync.Policy, or a function that makes one (lambda: MyPolicy(2)): each "
             "run needs a fresh one"
         )
@@ -355,35 +353,35 @@ def _factory(policy: str | Callable[[], SyncPolicy]) -> Callable[[], str | Polic
 
 
 def check_contract(policy: str | Callable[[], SyncPolicy], *, seed: int = 1, events: int = 20_000) -> None:
-    """Tests a policy with random conversations.
+    """Tests a policy with random sequences of events.
 
-    Each push must be applied or dropped once. Only workers that are in and wait may be released.
-    Nobody may wait for ever. The same events must give the same decisions.
+    Each push must be applied or dropped once. The policy may release only workers that have joined and are waiting.
+    No worker may wait forever. The same events must give the same decisions.
 
     Parameters
     ----------
-    policy : class, function that makes a policy, or spelling
-        Called twice or more for each conversation; it must give a fresh policy each time.
+    policy : class, function that makes a policy, or spec string
+        The test calls it at least twice for each sequence, and needs a fresh policy each time.
     seed : int
-        The same seed gives the same conversations.
+        The same seed gives the same sequences.
     events : int
-        About how many events the policy is told in all.
+        The approximate total number of events.
 
     Raises
     ------
     ContractError
-        Says what is broken, with the shortest conversation found that shows it.
+        The policy breaks the contract. The message has the shortest failing sequence that the test has found.
     """
     _paceline.check_contract(_factory(policy), _count("seed", seed, 0, 2**64 - 1), _count("events", events, 1, 2**40))
 
 
 def make_policy(spec: str) -> SyncPolicy:
-    """Returns a built-in policy by its spelling: `"bsp"`, `"ssp:3"`, `"elastic_bsp:15,predictor=last"`.
+    """Returns a built-in policy by its spec: `"bsp"`, `"ssp:3"`, `"elastic_bsp:15,predictor=last"`.
 
     Raises
     ------
     InvalidArgument
-        The spelling is wrong. The message names the nearest known policy.
+        The spec is invalid. The message names the nearest known policy.
     """
     return SyncPolicy(_paceline.adopt(_text("spec", spec)))
 
@@ -423,13 +421,12 @@ def zipline(rows: Sequence[Sequence[float]]) -> Superstep:
     Parameters
     ----------
     rows : a list of rows, or a NumPy array [n, R]
-        For each of n workers the times at which its steps are predicted to end, strictly rising. Rows
-        may differ in length.
+        The predicted end times of each worker's steps, strictly increasing. Rows may differ in length.
 
     Raises
     ------
     InvalidArgument
-        Names row and value.
+        A row is invalid. The message names the row and the value.
 
     Examples
     --------

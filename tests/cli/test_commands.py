@@ -167,7 +167,7 @@ def test_a_wrong_command_line(refused, words):
         ),
         (["join", "host:1/token", "--listen", "a:b"], "--listen: 'a:b' is not a valid [ADDRESS:]PORT"),
         (["join", "host:1/token", "--advertise", "0.0.0.0:7077"], "--advertise: other machines cannot dial"),
-        (["run", "--on=-oProxyCommand=x", "train.py"], "is no [USER@]HOST[:PORT]"),
+        (["run", "--on=-oProxyCommand=x", "train.py"], "expected [USER@]HOST[:PORT]"),
         (["run", "--env", "HOME", "train.py"], "are only for SSH"),
         (["run", "--on=ray", "--resume", "auto", "train.py"], "--resume: Ray's nodes do not see"),
         (["run", "--job=", "a", "train.py"], "--job: a value is missing"),

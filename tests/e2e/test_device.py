@@ -272,7 +272,7 @@ def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
     assert (
         done.code == 0
         and "trainings on sim pass" in done.out
-        and done.out.count("usual copies right, blocking copies right") == 2
+        and done.out.count("default copies right, blocking copies right") == 2
     ), done
 
 

@@ -270,7 +270,7 @@ def test_what_a_policy_does_wrong_ends_the_comparison_not_the_process(policy, ex
         ({"policies": own.BSP}, TypeError, "a list"),
         ({"policies": [own.BSP()]}, TypeError, "fresh"),
         ({"policies": [5]}, TypeError, "a policy is 5"),
-        ({"cluster": "one_slow_of_eight"}, TypeError, "no cluster"),
+        ({"cluster": "one_slow_of_eight"}, TypeError, "must be a result of paceline.sim.cluster"),
         ({"steps": 0}, paceline.InvalidArgument, "steps is 0"),
         ({"steps": 2.5}, TypeError, "steps is 2.5"),
         ({"train": 5}, TypeError, "train is 5"),

@@ -83,8 +83,8 @@ def test_what_is_no_event_is_refused():
         (Pushed(0, -1), "step is -1"),
         (Pushed(0, 2**64), "step is"),
         (Joined(0, "now"), "now is 'now'"),
-        ("join 0", "no event"),
-        (None, "no event"),
+        ("join 0", "expected a Joined, Pushed or Left event"),
+        (None, "expected a Joined, Pushed or Left event"),
     ):
         with pytest.raises((TypeError, paceline.InvalidArgument), match=what):
             policy.step(wrong)

@@ -136,7 +136,7 @@ def test_a_host_gets_the_new_token_only_after_an_expiry(tmp_path, newest, given)
         ("[a]\ngpus = 2", "host a: gpus has a wrong value"),
         ("[a]\ngpus = [true]", "gpus has a wrong value"),
         ("[a]\ncache = 'relative'", "cache has a wrong value"),
-        ("[a]\nenv = {'A;B' = ''}", "no name of a variable"),
+        ("[a]\nenv = {'A;B' = ''}", "invalid variable name"),
         ("[a]\ndata = {'../up' = '/a'}", "cannot link"),
         ("[a]\ndata = {a = '/a', 'a/b' = '/b'}", "cannot link 'a/b'"),
     ],

@@ -19,8 +19,8 @@ Curve = list[tuple[float, float]]  # Pairs of seconds and test accuracy.
 _SCRIPT = str(Path(__file__).with_name("train.py"))
 _INSTALLED_DATA = Path("/usr/share/datasets/fashion-mnist")
 _DATA_FILES = [f"{part}-{kind}-ubyte.gz" for part in ("train", "t10k") for kind in ("images-idx3", "labels-idx1")]
-_UNEQUAL = (1, 1, 1, 3)
-_TOTAL_SPEED = sum(1 / factor for factor in _UNEQUAL)
+_SLOWNESS = (1, 1, 1, 3)
+_TOTAL_SPEED = sum(1 / factor for factor in _SLOWNESS)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Request:
 class Way:
     name: str
     description: str
-    slowness: tuple[int, ...] = _UNEQUAL  # Time of a batch on each worker, relative to the fastest worker.
+    slowness: tuple[int, ...] = _SLOWNESS  # Time of a batch on each worker, relative to the fastest worker.
     run_options: tuple[str, ...] = ()
     script_options: tuple[str, ...] = ()
     possible_speedup: float = _TOTAL_SPEED
@@ -48,13 +48,13 @@ _WAYS = [
     Way("fastest worker alone", "One worker trains alone.", slowness=(1,), possible_speedup=1),
     Way(
         "BSP",
-        "Each worker takes a quarter of each batch, and everybody waits for the slow worker.",
+        "Each worker takes a quarter of each batch, and all wait for the straggler.",
         run_options=("--sync", "bsp"),
-        possible_speedup=len(_UNEQUAL) / max(_UNEQUAL),
+        possible_speedup=len(_SLOWNESS) / max(_SLOWNESS),
     ),
     Way(
         "ElasticBSP",
-        "The fast workers take more quarters, and all meet where they wait least.",
+        "The fast workers take more quarters, and the barrier is placed where they wait least.",
         run_options=("--sync", "elastic_bsp"),
     ),
     Way(
@@ -109,7 +109,7 @@ def _find_data(given: str) -> Path | None:
 
 def _conditions(request: Request, data: Path | None) -> str:
     """Says what the reader must know to judge the table."""
-    fast, slow = request.step_floor_ms, request.step_floor_ms * max(_UNEQUAL)
+    fast, slow = request.step_floor_ms, request.step_floor_ms * max(_SLOWNESS)
     source = (
         "Fashion-MNIST" if data else "generated data. `apt-get install dataset-fashion-mnist` installs real images"
     )

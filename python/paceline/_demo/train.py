@@ -60,7 +60,7 @@ model, optimizer, loader, scheduler = paceline.prepare(
 )
 
 
-def imitate_faults(seconds: float) -> None:
+def emulate_faults(seconds: float) -> None:
     """Workers 1 and 3 stall for 2 of every 6 seconds. Worker 2 is killed after two thirds of the training."""
     if paceline.rank() in (1, 3) and 0 < seconds % 6 - paceline.rank() < 2:
         time.sleep(2)
@@ -74,7 +74,7 @@ for _ in paceline.epochs(args.epochs):
         if not copies or time.perf_counter() > copies[-1][0] + 0.2 * args.epochs:
             copies.append((time.perf_counter(), copy.deepcopy(model.state_dict())))
         if args.faults:
-            imitate_faults(time.perf_counter() - copies[0][0])
+            emulate_faults(time.perf_counter() - copies[0][0])
         optimizer.zero_grad()
         loss = nn.functional.cross_entropy(model(inputs), labels)
         loss.backward()
@@ -92,4 +92,4 @@ if paceline.is_main():
             accuracy = (probe(inputs).argmax(1) == labels).float().mean().item()
         curve.append((seconds - copies[0][0], accuracy))
     args.curve.write_text(json.dumps(curve))
-    print(f"{100 * curve[-1][1]:.1f} % right after {curve[-1][0]:.0f} s")
+    print(f"test accuracy {curve[-1][1]:.1%} after {curve[-1][0]:.0f}s")

@@ -26,7 +26,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyarrow.fs
 import ray
@@ -34,6 +34,10 @@ import ray
 from paceline._base import environment, saved_folders
 from paceline._launch.training import Training, portable
 from paceline.errors import InvalidArgument, Unavailable
+
+if TYPE_CHECKING:
+    from ray.actor import ActorHandle, ActorMethod
+
 
 REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
 REPORTS_FILE = "reports.jsonl"
@@ -148,14 +152,14 @@ class Job:
         outputs: str,
     ) -> _State:
         """Returns the last state of the leader. The main worker's new files go to `outputs`."""
-        least, most = workers
+        min_workers, max_workers = workers
         custom = dict(resources)
         # The strategy keeps the actors out of the caller's placement group. That of a Tune trial has no room for them.
-        actor: Any = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="DEFAULT")(_Machine)
+        actor = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="DEFAULT")(_Machine)
         actor = actor.options(num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom)
-        machines = [actor.remote(command, self.path) for _ in range(most)]
+        machines = [actor.remote(command, self.path) for _ in range(max_workers)]
         try:
-            first = self._place(machines, least, resources, options)
+            first = self._place(machines, min_workers, resources, options)
             ended = self._watch(machines, first, [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *options])
             return self._collect(ended, outputs, command)
         except ray.exceptions.RayError as error:
@@ -164,15 +168,17 @@ class Job:
             for machine in machines:
                 ray.kill(machine)
 
-    def _place(self, machines: list[Any], least: int, resources: Mapping[str, float], options: Sequence[str]) -> Any:
+    def _place(
+        self, machines: list[ActorHandle], min_workers: int, resources: Mapping[str, float], options: Sequence[str]
+    ) -> ActorHandle:
         """Returns the first machine. The cluster's queue and its autoscaler get `cluster.join_timeout`."""
         given = re.findall(r"cluster\.join_timeout *= *(\d+\.?\d*(?:e\+?\d+)?)(?!\S)", " ".join(options))
         deadline = time.monotonic() + float(given[-1] if given else _JOIN_SECONDS)
         questions = [machine.poll.remote() for machine in machines]
-        while len(placed := ray.wait(questions, num_returns=least, timeout=_NOTICE_SECONDS)[0]) < least:
+        while len(placed := ray.wait(questions, num_returns=min_workers, timeout=_NOTICE_SECONDS)[0]) < min_workers:
             if self._signal:
                 sys.exit(128 + self._signal)
-            state = f"Ray has placed {len(placed)} of {least} workers, and each needs {resources}"
+            state = f"Ray has placed {len(placed)} of {min_workers} workers, and each needs {resources}"
             if (left := deadline - time.monotonic()) <= 0:
                 raise Unavailable(
                     state, "see `ray status`. To wait longer, add the option --set=cluster.join_timeout=SECONDS"
@@ -187,7 +193,7 @@ class Job:
                 raise InvalidArgument(f"Ray's node {state.node[:8]} lacks {state.missing[0]}", fix, "--on ray")
         return machines[questions.index(placed[0])]
 
-    def _watch(self, machines: list[Any], first: Any, options: list[str]) -> dict[Any, _State]:
+    def _watch(self, machines: list[ActorHandle], first: ActorHandle, options: list[str]) -> dict[ActorHandle, _State]:
         """Returns the members that are left when no machine trains any more."""
         members = {first: self._take(first, _ask(first.run, options), first)}  # Actors that have begun.
         questions = {machine.poll.remote(): machine for machine in machines}
@@ -214,7 +220,7 @@ class Job:
                 questions[machine.poll.remote()] = machine
             time.sleep(_POLL_SECONDS)
 
-    def _take(self, machine: Any, state: _State, oldest: Any) -> _State:
+    def _take(self, machine: ActorHandle, state: _State, oldest: ActorHandle | None) -> _State:
         """Shows a machine's output, and stores its reports."""
         for text, stream in zip(state.output, (sys.stdout, sys.stderr)):
             print(text if machine is oldest else _PROGRESS.sub("", text), end="", file=stream, flush=True)
@@ -230,7 +236,7 @@ class Job:
             self.reports.append(report)
         return state
 
-    def _collect(self, ended: dict[Any, _State], outputs: str, command: Command) -> _State:
+    def _collect(self, ended: dict[ActorHandle, _State], outputs: str, command: Command) -> _State:
         """The machine that led last has the model. The main worker's machine has the script's files."""
         witnesses = [machine for machine, state in ended.items() if state.has_summary or state.exit_code]
         if not witnesses:
@@ -258,12 +264,12 @@ class Job:
         ray.wait(removals, num_returns=len(removals), timeout=_ANSWER_SECONDS)
         return last
 
-    def _copy(self, machine: Any, source: str, target: str) -> None:
+    def _copy(self, machine: ActorHandle, source: str, target: str) -> None:
         self._filesystem.create_dir(target)
         for name, size in _ask(machine.new_files, source).items():
             self._copy_file(machine, f"{source}/{name}", f"{target}/{name}", size)
 
-    def _copy_outside(self, machine: Any, state: _State) -> None:
+    def _copy_outside(self, machine: ActorHandle, state: _State) -> None:
         """Copies what the script has saved outside its working folder, unless the driver sees it on a shared disk."""
         stamps = {path: stamp for path, stamp in _ask(machine.outside_files).items() if stamp != _stamp(path)}
         folders = ", ".join(sorted({os.path.dirname(path) for path in stamps}))
@@ -277,7 +283,7 @@ class Job:
         if stamps:
             _say(f"the files that the script has saved in {folders} are now below {self.path}/outside")
 
-    def _copy_file(self, machine: Any, source: str, target: str, size: int) -> None:
+    def _copy_file(self, machine: ActorHandle, source: str, target: str, size: int) -> None:
         self._filesystem.create_dir(os.path.dirname(target))
         # By default pyarrow compresses a file whose name ends in .gz.
         with self._filesystem.open_output_stream(target, compression=None) as file:
@@ -289,7 +295,7 @@ def _stamp(path: str | pathlib.Path) -> tuple[int, float]:
     return (os.path.getsize(path), os.path.getmtime(path)) if os.path.exists(path) else (0, 0)
 
 
-def _ask(method: Any, *arguments: object) -> Any:
+def _ask(method: ActorMethod, *arguments: object) -> Any:
     """Calls an actor, and does not wait for the replacement of a lost one."""
     return ray.get(method.options(max_task_retries=0).remote(*arguments), timeout=_ANSWER_SECONDS)
 

@@ -2,8 +2,9 @@
 
 Invariants:
   (1) An archive fills one new folder, with nothing but folders and regular files. So no path in it leads elsewhere.
-  (2) The folder holds no repository, because a shell's prompt may call git there, and git runs the commands in a repository's settings.
-  (3) Each byte of a file has really travelled, and `Quota` has allowed it.
+  (2) The folder holds no repository, because a shell's prompt may call git there, and git runs the commands
+      in a repository's settings.
+  (3) Each byte of a file has really been received, and `Quota` has allowed it.
   (4) The memory does not grow with the archive.
 """
 
@@ -34,7 +35,7 @@ _REPOSITORIES = {".git", ".hg", ".jj", ".sl"}
 class Quota:
     """The bytes and files that one host may still put on the disk of `folder`.
 
-    On a nearly full disk the reserve is half of the free space, so that a small model still comes home.
+    On a nearly full disk the reserve is half of the free space, so that a small model can still be downloaded.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -70,8 +71,9 @@ def unpack(stream: IO[bytes], folder: Path, show: Callable[[int], None], quota: 
     for member, content in _members(stream):
         name = _checked_name(member)
         path = folder / _without_repository(name)
-        new_folders = sum(not parent.exists() for parent in path.parents[: len(name.parts)]) if content else 0
-        quota.take(1 + new_folders, member.size)
+        parents = path.parents[: len(name.parts)] if content else ()
+        new_folders = [parent for parent in parents if not parent.exists()]
+        quota.take(1 + len(new_folders), member.size)
         if member.issym() and name.is_relative_to("files") and len(links) < _MAX_NAMED_LINKS:
             links.append(f"{name} -> {member.linkname}")
         if not content:

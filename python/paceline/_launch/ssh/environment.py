@@ -72,7 +72,7 @@ class Environment:
             compiled = [name for name in own.files | own.private if name.endswith(".so")]
             if compiled and processor != platform.machine():
                 raise HostError(
-                    f"{compiled[0]} travels as a file, and is not for {processor}; "
+                    f"{compiled[0]} is sent as a file, and is not built for {processor}; "
                     "install it there, and use --remote-python"
                 )
             if own.files:
@@ -136,7 +136,8 @@ class Environment:
             host.say(f"installs {len(own.pins)} packages into {venv}; later runs use them again")
             uv = self._place_uv(host, processor, present)
             # uv also caches the packages that it compiles, and these fit only one build of PyTorch.
-            downloads = f"{host.cache}/envs/downloads-{_hash(target, sorted(pin for pin in own.pins if pin.startswith('torch ')))}"
+            torch_pins = sorted(pin for pin in own.pins if pin.startswith("torch "))
+            downloads = f"{host.cache}/envs/downloads-{_hash(target, torch_pins)}"
             pins = "\n".join(own.pins).encode()
             notes = host.run(
                 scripts.BUILD_ENVIRONMENT,
@@ -173,7 +174,7 @@ class Environment:
         host.run(scripts.ENVIRONMENT, "unlink_entries", cache)
         for folder, files in self._hub.items():
             kind, name = folder.split("/")
-            names = {path: file for file, path in files.items()}  # A file that several revisions share travels once.
+            names = {path: file for file, path in files.items()}  # A file that several revisions share is sent once.
             entry = self._place(host, name, {file: path for path, file in names.items()}, present, is_data=True)
             for file in files.keys() - names.values():
                 host.run(scripts.ENVIRONMENT, "link_file", f"{entry}/{names[files[file]]}", f"{entry}/{file}")
@@ -254,7 +255,7 @@ def _describe(host: Host) -> _System:
 
 
 def _fits(wheel: str, processor: str, glibc: str) -> bool:
-    """Reads the wheel's file name. A plain linux tag promises no version of glibc."""
+    """Reads the wheel's file name. A plain linux tag guarantees no version of glibc."""
     tags = re.findall(rf"linux(?:_2_(\d+))?_{re.escape(processor)}\.", wheel)
     return any(int(minor or 0) <= int(glibc.split(".")[1]) for minor in tags)
 

@@ -1,7 +1,8 @@
-"""`paceline fetch` brings home what a run has left on its hosts.
+"""`paceline fetch` downloads what a run has left on its hosts.
 
-Invariant: a fetched folder has the host's results, and this machine's own description of the run. So a host chooses no setting of a
-resumed run, and no address, key or process of a later command. archive.py bounds what a host can write.
+Invariant: a fetched folder has the host's results, and this machine's own description of the run. So a host
+chooses no setting of a resumed run, and no address, key or process of a later command. archive.py bounds what a host
+can write.
 """
 
 from __future__ import annotations
@@ -131,7 +132,7 @@ def _take_over(folder: Path, run: str, config: Path, quota: Quota) -> None:
     for name in os.listdir(folder):
         if name not in _RESULTS:
             os.rename(folder / name, folder / f"{name}.fetched")
-    # The model must come home even if somebody has deleted the run's folder.
+    # The model must be downloaded even if somebody has deleted the run's folder.
     with contextlib.suppress(FileNotFoundError):
         settings = config.read_bytes()
         quota.take(2, len(settings))
@@ -163,6 +164,6 @@ def warn_of_unknown_files(host: Host, workspace: Workspace, has_none: bool) -> N
 def warn_of_left_files(host: Host, places: list[str]) -> None:
     if places:
         terminal.say(
-            f"keep {host.name}: the script's files have not all come home. "
+            f"keep {host.name}: the script's files have not all been downloaded. "
             f"They are there in {terminal.some(places, 20)}"
         )

@@ -49,7 +49,7 @@ class Files:
         self.stamps: dict[str, str] = {}  # As the files were when the run began.
         self.folders: list[str] = []
         self._targets: dict[str, str] = {}  # The real name of each link, and of all below it.
-        self._left: dict[str, str] = {}  # Names that stay at home, each with a reason if the user may not expect it.
+        self._left: dict[str, str] = {}  # Names that are not sent, each with a reason if the user may not expect it.
         self._record = state_folder() / f"{self.key}.json"
         self._allowed: dict[str, dict[str, int]] = {}  # For each host, the names and sizes that it may have.
         with contextlib.suppress(OSError, ValueError):
@@ -86,7 +86,7 @@ class Files:
         return rest
 
     def of_package(self) -> list[str]:
-        """Every editable package travels, used or not, so nobody is asked.
+        """Every editable package is sent, used or not, so nobody is asked.
 
         What git ignores stays, except for the products of a build.
         """
@@ -201,14 +201,14 @@ class Files:
                     self.folders[folders:] = [below for below in self.folders[folders:] if below in self._inputs]
 
     def _reason_to_stay(self, name: str, entry: os.DirEntry[str]) -> str | None:
-        """Returns None if the file or folder travels."""
+        """Returns None if the file or folder is sent."""
         slash = "/" if os.path.isdir(entry) else ""
         rule = self._rules.check_file(name + slash)
         if rule.include:  # True for a line that ignores the name, False for a line with !, and None without a line.
             return ""
         if not os.access(entry, os.R_OK) or not (slash or entry.is_file()):
             return "unreadable"
-        # The line !data lets that folder travel, but not the secrets in it.
+        # The line !data sends that folder, but not the secrets in it.
         parent = os.path.dirname(name)
         if rule.include is False and not (parent and self._rules.check_file(f"{parent}/").index == rule.index):
             return None

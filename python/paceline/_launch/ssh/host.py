@@ -1,8 +1,10 @@
 """One connection to another machine, through the user's own `ssh`.
 
 Invariants:
-  (1) Scripts and their arguments travel on standard input. So no command line shows them, and the login shell never parses them.
-  (2) Commands and tunnels end with the connection, on both sides. The connection ends with this process, or after a silence.
+  (1) Scripts and their arguments are sent on standard input. So no command line shows them, and the login shell
+      never parses them.
+  (2) Commands and tunnels end with the connection, on both sides. The connection ends with this process, or after
+      a silence.
   (3) `ssh` asks questions only in `log_in`. No option here changes its check of host keys.
   (4) The user's own ControlMaster stays open. On it, "the connection" is the session that runs hold.sh.
 """
@@ -88,7 +90,7 @@ class Host:
     def __init__(self, name: str, scratch: Path, settings: Settings | None = None) -> None:
         if not (parts := _NAME.fullmatch(name)):
             raise InvalidArgument(
-                f"'{name}' is no [USER@]HOST[:PORT]", "write for example gpubox,me@203.0.113.5:40022", "--on"
+                f"expected [USER@]HOST[:PORT], got '{name}'", "write for example gpubox,me@203.0.113.5:40022", "--on"
             )
         if not shutil.which("ssh"):
             raise InvalidArgument("there is no ssh in PATH", "install OpenSSH's client", "--on")
@@ -396,7 +398,9 @@ def _control(socket: str, *words: str) -> list[str]:
 def _skip_login(output: IO[bytes]) -> tuple[str, bool]:
     """Returns what comes before the prologue's null byte, and whether that byte has come."""
     printed = bytearray()
-    while (byte := output.read(1)) not in (b"\0", b"") and len(printed) < _CHUNK_BYTES:
+    while (byte := output.read(1)) not in (b"\0", b""):
+        if len(printed) >= _CHUNK_BYTES:
+            break
         printed += byte
     return printed.decode(errors="replace"), byte == b"\0"
 

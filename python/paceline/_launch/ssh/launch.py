@@ -102,10 +102,12 @@ def launch(request: Request, scratch: Path) -> int:
         host.log_file = log_file
     terminal.say(
         f"setting up {terminal.some(names)} (see {log_file}). "
-        "If this machine fails, `paceline fetch` brings the model home later"
+        "If this machine fails, `paceline fetch` downloads the model later"
     )
     members = [Member(host, run) for host in hosts]
-    needed = max(request.min_machines - 1, int(request.min_machines > 0 and not run.has_own_worker))
+    needed = max(request.min_machines - 1, 0)  # This machine counts as one.
+    if request.min_machines > 0 and not run.has_own_worker:
+        needed = max(needed, 1)
     if is_hopeless := _waits_in_vain(first, folder, members, needed):
         terminal.say(
             "too few machines are left for --min-machines"
@@ -187,7 +189,8 @@ def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
 def _waits_in_vain(first: subprocess.Popen[bytes], folder: Path, members: list[Member], needed: int) -> bool:
     """Returns True as soon as fewer than `needed` hosts can come, and False once the run has begun to train."""
     while needed > 0 and not _has_ended(first, 0.5):
-        are_too_few = sum(not member.never_joins() for member in members) < needed
+        may_join = [member for member in members if not member.never_joins()]
+        are_too_few = len(may_join) < needed
         with contextlib.suppress(subprocess.TimeoutExpired, ValueError, KeyError):
             status = subprocess.run(
                 [environment.program(), "status", "--json", folder], capture_output=True, timeout=30
@@ -239,7 +242,7 @@ def _finish(members: list[Member], ending: Ending, code: int) -> int:
     """Returns the exit code. It is 0 only if the main script has ended well, and its files are on this machine."""
 
     def on_ctrl_c(number: int, _: object) -> None:
-        if not any(member.kill_script() for member in members):  # Otherwise the script's files still come home.
+        if not any(member.kill_script() for member in members):  # Otherwise the script's files are still downloaded.
             raise SystemExit(128 + number)
 
     signal.signal(signal.SIGINT, on_ctrl_c)

@@ -81,9 +81,9 @@ class Member:
         self._output = Output(host.name, not run.has_own_worker)
         self.is_running = False  # Whether `paceline join` ran there when the host was last reached.
         self.run_code: int | None = None  # Its exit code, if it has led the run to the end.
-        # The same if it has had the main worker. It is 4 until the files are home.
+        # The same if it has had the main worker. It is 4 until the files are downloaded.
         self.script_code: int | None = None
-        self.unfetched: list[str] = []  # Folders there with files of the main script that are not home yet.
+        self.unfetched: list[str] = []  # Folders there with files of the main script that are not downloaded yet.
         self.remains = Remains()
         self._has_joined = False
         self._awaits_script = False  # Whether `finish` waits for the main script there.
@@ -166,7 +166,8 @@ class Member:
                 if not isinstance(error, Unreachable) or (isinstance(error, Refused) and not self._has_route()):
                     terminal.say(f"{name} does not train: {error}")
                     return
-                self._denials += isinstance(error, Refused) and UNKNOWN_NAME not in str(error)
+                if isinstance(error, Refused) and UNKNOWN_NAME not in str(error):
+                    self._denials += 1
                 if self._denials == _MAX_DENIALS:
                     self._host.say(f"{error}. Paceline stops trying, so that the host does not ban you")
                     return
@@ -295,9 +296,8 @@ class Member:
         elif re.search(r"(?i)not ?found|no such|no file|not exist|n't find|unable to find", error):
             files = self._run.files
             advice = files.advice(error) or files.advice(error.replace(os.path.join(self._host.home, ""), "~/"))
-        terminal.say(
-            f"{self._host.name} does not train: {text or 'it has ended without a word; is its disk full?'}\n{advice}".rstrip()
-        )
+        reason = text or "it has ended without a word; is its disk full?"
+        terminal.say(f"{self._host.name} does not train: {reason}\n{advice}".rstrip())
         self._has_failed = True
 
     def _expect_files(self, workspace: Workspace) -> None:

@@ -1,6 +1,6 @@
 """Lists what this machine's Python has installed or cached, in the form in which it goes to another machine.
 
-A package from a public index travels as its name and version. Any other package travels as its installed files. So a
+A package from a public index is sent as its name and version. Any other package is sent as its installed files. So a
 host needs no git, no compiler and no credentials, and it never sees the address from which a package came.
 """
 
@@ -39,7 +39,7 @@ class Packages:
     def __init__(self) -> None:
         self.pins: list[str] = []  # Lines of "KIND NAME==VERSION". KIND is torch, index or system.
         self.files: Files = {}
-        # Packages that may be private. They may be large, and need not travel again after each edit.
+        # Packages that may be private. They may be large, and need not be sent again after each edit.
         self.private: Files = {}
         self.paths: list[Path] = []  # Folders inside the working folder that hold editable packages.
         found: dict[str, importlib.metadata.Distribution] = {}
@@ -185,5 +185,5 @@ def _without_secrets(source: Path, to: str, project: Path) -> dict[str, Path]:
 
 
 def _command(path: Path) -> bytes:
-    """An installer has written this machine's Python into the first line, or into three lines if its path is unusual."""
+    """An installer has written this machine's Python into the first line, or into three if its path is unusual."""
     return re.sub(rb"\A#!(.*python.*|/bin/sh\n'''exec'.*\n' ''')", b"#!/usr/bin/env python3", path.read_bytes())

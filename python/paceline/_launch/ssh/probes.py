@@ -22,7 +22,8 @@ def choose_gpus(host: Host, variables: Mapping[str, str]) -> tuple[dict[str, str
     busy = []
     if host.settings.gpus is not None:
         chosen = list(map(str, host.settings.gpus))
-        if names and (absent := set(chosen) - names.keys()):
+        absent = set(chosen) - names.keys()
+        if names and absent:
             raise HostError(f"it has no GPU {min(absent)}; choose its gpus from {', '.join(names)}")
     elif "chosen" in lines or "CUDA_VISIBLE_DEVICES" in variables:
         return {}, "the GPUs of CUDA_VISIBLE_DEVICES"

@@ -66,7 +66,7 @@ def _checked(table: dict[str, Any], where: str) -> Settings:
     settings = Settings(**table)
     for name in settings.env:
         if not re.fullmatch(VARIABLE, name):
-            raise InvalidArgument(f"'{name}' is no name of a variable", "use letters, digits and _", where)
+            raise InvalidArgument(f"invalid variable name '{name}'", "use letters, digits and _", where)
     for name in settings.data:
         if {"", ".", ".."} & set(name.split("/")) or any(name.startswith(f"{other}/") for other in settings.data):
             raise InvalidArgument(

@@ -67,9 +67,9 @@ def size(count: int) -> str:
     return f"{count / 1000**power:.1f} {' kMGT'[power]}B" if power else f"{count} bytes"
 
 
-def some(names: Iterable[str], most: int = 5) -> str:
+def some(names: Iterable[str], max_names: int = 5) -> str:
     names = sorted(names)
-    return ", ".join(names[:most]) + (f" and {len(names) - most} more" if len(names) > most else "")
+    return ", ".join(names[:max_names]) + (f" and {len(names) - max_names} more" if len(names) > max_names else "")
 
 
 def progress_bar(label: str, total: int) -> Callable[[int], None]:

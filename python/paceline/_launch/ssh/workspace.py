@@ -9,12 +9,16 @@
     results/RUN/   The run's folder, and in files/ what its script has written.
 
 Invariants:
-  (1) `paceline join` holds the file `lock`, and outlives the connection. So it can finish a run without the first machine.
-  (2) Before anything changes or deletes the copy, `collect_outputs` moves the script's files out. Only downloads stay (`keep_downloads`).
+  (1) `paceline join` holds the file `lock`, and outlives the connection. So it can finish a run without the first
+      machine.
+  (2) Before anything changes or deletes the copy, `collect_outputs` moves the script's files out. Only downloads
+      stay (`keep_downloads`).
   (3) Only a complete fetch deletes a script's file, or a model that the first machine lacks.
   (4) The copy gets a file only as it was when the run began. Otherwise machines could train with different settings.
-  (5) A run holds the file `reserved` from before its transfer until `paceline join` runs. So no other run changes its copy.
-  (6) A transfer and the cache's clean-up delete only what `sent` and `links` name, outdated downloads, bytecode and empty folders.
+  (5) A run holds the file `reserved` from before its transfer until `paceline join` runs. So no other run
+      changes its copy.
+  (6) A transfer and the cache's clean-up delete only what `sent` and `links` name, outdated downloads, bytecode and
+      empty folders.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ from paceline._launch.ssh import scripts, terminal
 from paceline._launch.ssh.files import SOURCES, Files
 from paceline._launch.ssh.host import Host, HostError, exports
 
-_MAX_COPIED_BYTES = 10**8  # Larger downloads do not come home.
+_MAX_COPIED_BYTES = 10**8  # Larger downloads are not fetched.
 _MAX_MAP_LETTERS = 10**6  # Parsed JSON can take 30 times the memory of its text.
 
 _RESULT = re.compile(r"^(\d{1,18})\t(\d[\w.@-]*)$", re.MULTILINE)  # The user may paste the run's name into a shell.
@@ -78,7 +82,7 @@ class Workspace:
         if changed:
             size = terminal.size(sum(files.sizes[name] for name in changed))
             self._host.log(f"sending {terminal.some(changed, 3)} ({size}) to the cache in {self._host.cache}")
-            # The user may edit them while the data travels.
+            # The user may edit them while the data is sent.
             self._send(files, [name for name in changed if name.endswith(SOURCES)])
             self._send(files, [name for name in changed if not name.endswith(SOURCES)])
 
@@ -104,7 +108,9 @@ class Workspace:
         # They may be results too, such as settings.
         if small := [name for name in kept if sizes[tops[name]] <= _MAX_COPIED_BYTES]:
             last._call("copy_to_results", names=small)
-        home_stamps = [f"{stamp}\t{line}" for name, line in kept.items() if files and (stamp := files.stamp_now(name))]
+        home_stamps = []
+        if files:
+            home_stamps = [f"{stamp}\t{line}" for name, line in kept.items() if (stamp := files.stamp_now(name))]
         last._call("add_to_kept", names=home_stamps)
         last._call("add_to_inputs", names=kept.values())
         return sizes
@@ -165,7 +171,7 @@ class Workspace:
         return sizes
 
     def moved(self) -> list[str]:
-        """Returns the places outside the copy into which the main script has saved, and which are now empty or gone."""
+        """Returns the places outside the copy where the main script has saved, and which are now empty or gone."""
         return self._call("list_moved").split("\0")[:-1]
 
     def places(self) -> list[str]:
@@ -184,7 +190,7 @@ class Workspace:
             self._call("prune_cache")
 
     def _drop_outdated_downloads(self, files: Files, there: Mapping[str, str]) -> dict[str, str]:
-        """A user who deletes or renews a script's cache at home expects a new one on the hosts too.
+        """A user who deletes or renews a script's cache locally expects a new one on the hosts too.
 
         Returns the other files.
         """
