@@ -285,9 +285,8 @@ def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool,
         "nobody has taken over": case == STALL and not summary["stalls"],
     }
     backend = "".join(re.findall(r" over \w+", summary["reason"] or "")[:1])
-    route = (
-        f"{summary['collective_exchanges']} all-reduces{backend}" if summary["collective_exchanges"] else "own links"
-    )
+    all_reduces = summary["collective_exchanges"]
+    route = f"{all_reduces} all-reduces{backend}" if all_reduces else "own links"
     steps, audits = "+".join(map(str, summary["steps"])), summary["audits"]["passed"]
     facts = [f"{route}, steps {steps}, stalls {len(summary['stalls'])}, audits {audits}, verdict {summary['verdict']}"]
     if summary["reason"] and (may_choose or any(problems.values())):
@@ -358,11 +357,9 @@ def table(rows: Sequence[Row]) -> list[str]:
     """Returns lines of Markdown that also line up in a terminal."""
     lines = [["case", "way", "error", "all, s", "step, ms", "notes"], ["---"] * 6]
     for row in rows:
-        numbers = (
-            [f"{row.error:.0e}", f"{row.seconds:.1f}", f"{1000 * row.step_seconds:.1f}"]
-            if row.step_seconds
-            else [""] * 3
-        )
+        numbers = [""] * 3
+        if row.step_seconds:
+            numbers = [f"{row.error:.0e}", f"{row.seconds:.1f}", f"{1000 * row.step_seconds:.1f}"]
         lines.append([row.case, row.way, *numbers, row.note if row.good else f"WRONG: {row.note}"])
     widths = [max(map(len, column)) for column in zip(*lines)]
     return [f"| {' | '.join(map(str.ljust, line, [*widths[:-1], 0]))}".rstrip() for line in lines]

@@ -367,9 +367,8 @@ class _Fit:
             yield from (next_multiple(after, period) for period in self._loop.saving_periods)
         period = trainer.val_check_batch if trainer.enable_validation else None
         if period and period not in (float("inf"), self.feeder.length):
-            earlier = (
-                self._batches_before(self._session.progress.epoch) if trainer.check_val_every_n_epoch is None else 0
-            )
+            counts_across_epochs = trainer.check_val_every_n_epoch is None
+            earlier = self._batches_before(self._session.progress.epoch) if counts_across_epochs else 0
             batches = next_multiple(earlier + (after - first) * accumulation, int(period)) - earlier
             yield first + math.ceil(batches / accumulation)
 
@@ -417,11 +416,10 @@ class _Fit:
             if feeder.is_shared and work.window.counts:
                 # The run may have gone back to a replica from before the epoch's start.
                 self.callbacks.start(session.progress.epoch)
-            first = (
-                min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation
-                if feeder.is_shared
-                else end
-            )
+            if feeder.is_shared:
+                first = min(work.window.index, session.setup.epoch_steps - 1) * feeder.accumulation
+            else:
+                first = end
             end = min(first + work.accumulation, feeder.length or sys.maxsize)
             is_cut = not self._train(work, first, end)
             self.name_partial_metrics()

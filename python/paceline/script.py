@@ -235,12 +235,9 @@ def _prepare_loop(objects: tuple[object, ...], accumulation: int) -> None:
             "give paceline.prepare() the DataLoader inside, and loop over that loader",
         )
     elif not session.components.optimizers:
-        what = (
-            "the workers cannot share this loader, and paceline.prepare() got"
-            if loaders
-            else "paceline.prepare() got no DataLoader and"
-        )
-        raise InvalidArgument(f"{what} no optimizer", fix)
+        if loaders:
+            raise InvalidArgument("the workers cannot share this loader, and paceline.prepare() got no optimizer", fix)
+        raise InvalidArgument("paceline.prepare() got no DataLoader and no optimizer", fix)
     elif _script.loop is None:
         _script.loop = OwnDataLoop(session, accumulation)
         if rank():
@@ -363,15 +360,17 @@ def register_average(average: object) -> None:
     --------
     >>> register_average(torch.optim.swa_utils.AveragedModel(torch.nn.Linear(4, 1)))
     """
-    if not isinstance(average, (dict, list)) and not (
-        hasattr(average, "state_dict") and hasattr(average, "load_state_dict")
-    ):
+    if not isinstance(average, (dict, list)) and not _has_state_dict(average):
         raise InvalidArgument(
             f"paceline.register_average() cannot use a {type(average).__name__}",
             "add state_dict() and load_state_dict()",
         )
     if in_run():
         current().add_average(average)
+
+
+def _has_state_dict(obj: object) -> bool:
+    return hasattr(obj, "state_dict") and hasattr(obj, "load_state_dict")
 
 
 # ---- in the loop ----

@@ -125,9 +125,11 @@ class Decisions:
         is_late, self.leads = not self.leads, True
         for name, decider in self.deciders.items():
             with contextlib.suppress(LookupError, TypeError, ValueError):  # There is no such model.
-                best: Any = (
-                    self.record.entries[name]["best"] if is_late and self.record else self._still_lost(name, decider)
-                )
+                best: Any
+                if is_late and self.record:
+                    best = self.record.entries[name]["best"]
+                else:
+                    best = self._still_lost(name, decider)
                 text = (
                     f"the best model is {best['path']:.1000} on {best['machine']:.100}, "
                     "and the main worker does not have it"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import operator
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -121,9 +121,10 @@ class LoaderLoop:
                 _patches.LOADER.override(loader, "__len__", lambda _: length if torch.is_grad_enabled() else own)
             )
         whole = type(loader).__iter__
-        parts: Callable[[], Iterator[object]] = (
-            self._batches if inner is loader else lambda: self._accelerated_batches(loader)
-        )
+
+        def parts() -> Iterator[object]:
+            return self._batches() if inner is loader else self._accelerated_batches(loader)
+
         # Without gradients the script evaluates on its training data, and needs all of it.
         undo = _patches.LOADER.override(
             loader, "__iter__", lambda _: parts() if torch.is_grad_enabled() else whole(loader)

@@ -400,9 +400,10 @@ class _Training:
             )
             session.configure(costs=costs)
         if session.setup.run_batching:
-            max_steps = (
-                args.max_steps if args.max_steps > 0 else math.ceil(args.num_train_epochs * session.setup.epoch_steps)
-            )
+            if args.max_steps > 0:
+                max_steps = args.max_steps
+            else:
+                max_steps = math.ceil(args.num_train_epochs * session.setup.epoch_steps)
             self._steps_in_epoch, epochs = session.setup.epoch_steps, -(-max_steps // session.setup.epoch_steps)
         settings = {name: getattr(args, name) for name in ("max_grad_norm", "label_smoothing_factor")}
         session.configure(

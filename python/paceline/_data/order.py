@@ -178,15 +178,13 @@ class Order(Seeds):
             return original(*args, **kwargs)
 
         for sampler in self._epoch_samplers():
-            if hasattr(sampler, "__dict__") and (
-                type(sampler).__module__ != DistributedSampler.__module__ or sampler.shuffle
-            ):
-                self._script_epochs, self._first_label = [], getattr(sampler, "epoch", 0) or 0
-                cleanup.callback(
-                    _patches.LOADER.override(
-                        sampler, "set_epoch", functools.partialmethod(set_epoch, sampler.set_epoch)
-                    )
-                )
+            if not hasattr(sampler, "__dict__"):
+                continue
+            if type(sampler).__module__ == DistributedSampler.__module__ and not sampler.shuffle:
+                continue  # Its order is the same in each epoch.
+            self._script_epochs, self._first_label = [], getattr(sampler, "epoch", 0) or 0
+            method = functools.partialmethod(set_epoch, sampler.set_epoch)
+            cleanup.callback(_patches.LOADER.override(sampler, "set_epoch", method))
 
     def expect_set_epoch(self, epoch: int) -> None:
         """This epoch is drawn before the script can call `set_epoch`."""

@@ -224,9 +224,8 @@ class Stream(Seeds):
         self.processes = loader.num_workers
         # The processes get their seeds from the generator. Without them, reading settles that.
         self.shuffles = self.processes > 0
-        sources = (
-            [loader.dataset] if isinstance(loader.dataset, IterableDataset) else [loader.batch_sampler, loader.sampler]
-        )
+        is_iterable = isinstance(loader.dataset, IterableDataset)
+        sources = [loader.dataset] if is_iterable else [loader.batch_sampler, loader.sampler]
         # A loader's processes read ahead in the script alone too.
         self.adaptive = "" if self.processes else name_of_adaptive(*sources)
         self._limit = limit or ENDLESS

@@ -379,11 +379,8 @@ class _Machine:
         lines = path.read_text().split("\n")[self._known_reports : -1] if path.exists() else []
         self._known_reports += len(lines)
         folder = self._own / "latest"
-        last_map = (
-            json.loads((folder / "map.json").read_text())
-            if exit_code is not None and (folder / "map.json").exists()
-            else {}
-        )
+        has_last_map = exit_code is not None and (folder / "map.json").exists()
+        last_map = json.loads((folder / "map.json").read_text()) if has_last_map else {}
         return _State(
             node=str(ray.get_runtime_context().get_node_id()),
             missing=[path for path in self._command.inputs if not os.path.exists(self._home / path)],

@@ -35,11 +35,10 @@ class Patch:
         """Sets an attribute of a module, a class or an object, or an item of a dictionary."""
         self._check(name)
         values, assign = (owner, dict.__setitem__) if type(owner) is dict else (vars(owner), setattr)
-        undo = (
-            functools.partial(assign, owner, name, values[name])
-            if name in values
-            else functools.partial(delattr, owner, name)
-        )
+        if name in values:
+            undo = functools.partial(assign, owner, name, values[name])
+        else:
+            undo = functools.partial(delattr, owner, name)
         assign(owner, name, value)
         return undo
 

@@ -64,7 +64,8 @@ class Environment:
         program = f"{entries[0]}/{_PROGRAM}"
         paths = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(":") if entry]
         modules: list[str] = []
-        if named := host.settings.python or self._remote_python:
+        named = host.settings.python or self._remote_python
+        if named:
             python = host.run(scripts.CHECK_PYTHON, named).rstrip("\n")
         else:
             with self._lock:
@@ -265,11 +266,9 @@ def _content(source: Path | bytes) -> bytes:
 
 
 def _stamp(source: Path | bytes) -> object:
-    return (
-        hashlib.sha256(source).digest()
-        if isinstance(source, bytes)
-        else (source.stat().st_size, source.stat().st_mtime_ns)
-    )
+    if isinstance(source, bytes):
+        return hashlib.sha256(source).digest()
+    return source.stat().st_size, source.stat().st_mtime_ns
 
 
 def _hash(*values: object) -> str:

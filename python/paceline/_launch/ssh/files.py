@@ -229,9 +229,8 @@ class Files:
         if slash or name in self._inputs or name.endswith(SOURCES):
             return None
         written = entry.stat().st_mtime
-        return (
-            "written during an earlier run" if any(begin < written < end for begin, end in self._run_times) else None
-        )
+        is_from_run = any(begin < written < end for begin, end in self._run_times)
+        return "written during an earlier run" if is_from_run else None
 
     def _ignored(self, names: Sequence[str]) -> tuple[set[str], str]:
         """Returns the names that git ignores.
@@ -241,9 +240,8 @@ class Files:
         targets = {name: self._targets.get(name, name) for name in names}
         inside = {target for target in targets.values() if not target.startswith("../")}
         try:
-            if "GIT_DIR" in os.environ or any(
-                os.path.lexists(folder / ".git") for folder in [self.root, *self.root.parents]
-            ):
+            folders = [self.root, *self.root.parents]
+            if "GIT_DIR" in os.environ or any(os.path.lexists(folder / ".git") for folder in folders):
                 ignored = self._git(
                     "check-ignore", "--no-index", "--stdin", "-z", names=inside - self._git("ls-files", "-z")
                 )

@@ -164,9 +164,8 @@ class Host:
                 try:
                     errors = wait()
                 except HostError as error:
-                    if has_shell or (
-                        isinstance(error, Unreachable) and not printed and "exec request failed" not in str(error)
-                    ):
+                    is_silent = not printed and "exec request failed" not in str(error)
+                    if has_shell or (isinstance(error, Unreachable) and is_silent):
                         raise
                     errors = str(error)
                 text = " ".join(f"{printed} {errors}".split())[-500:]

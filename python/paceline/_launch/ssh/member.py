@@ -278,9 +278,8 @@ class Member:
         is_shown = not self._run.has_own_worker and workspace.has_main_worker()
         if is_shown:  # The host may vanish before `finish`.
             self._expect_files(workspace)
-        if code in ("0", "130", "143") or (
-            re.search("the run has failed|stopped while|the run is ending", last_line) and not is_shown
-        ):
+        has_run_ended = re.search("the run has failed|stopped while|the run is ending", last_line)
+        if code in ("0", "130", "143") or (has_run_ended and not is_shown):
             return  # The first machine tells its own end.
         if is_shown and "Traceback" not in log and "the run has failed" in last_line:
             return

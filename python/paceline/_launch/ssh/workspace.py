@@ -195,9 +195,10 @@ class Workspace:
         Returns the other files.
         """
         home_stamps = {line: stamp for stamp, _, line in (entry.partition("\t") for entry in self._read("kept"))}
-        if outdated := {
+        outdated = {
             name for name, line in there.items() if line in home_stamps and home_stamps[line] != files.stamp_now(name)
-        }:
+        }
+        if outdated:
             self._host.say(
                 f"deletes the downloads that have changed or vanished on this machine: {terminal.some(outdated)}"
             )
