@@ -31,7 +31,8 @@ from paceline.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from lightning.pytorch import Callback, Trainer
-    from torch.optim.lr_scheduler import LRScheduler
+
+    from paceline._state.schedules import Scheduler
 
 
 def refuse_unsupported(trainer: Trainer, is_lockstep: bool) -> None:
@@ -231,7 +232,7 @@ class Callbacks:
                 )
                 self._session.backend.report(Effect.UNCHECKED, "skipped_epoch", text)
 
-    def _schedulers(self) -> list[LRScheduler]:
+    def _schedulers(self) -> list[Scheduler]:
         return [config.scheduler for config in self._trainer.lr_scheduler_configs]
 
     def _checksum(self) -> int:
