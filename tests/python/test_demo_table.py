@@ -11,8 +11,8 @@ def speedups(*seconds):
 
 
 def test_an_early_accuracy_does_not_raise_the_speedup():
-    assert speedups(20, 15, 7, 10) == ["1.0", "1.3", "2.9", "2.0"]
+    assert speedups(20, 15, 7, 10) == ["1.0x", "1.3x", "2.9x", "2.0x"]
 
 
 def test_a_slowed_first_run_gives_no_impossible_speedup():
-    assert speedups(30, 15, 7, 10) == ["1.0", "unknown:", "unknown:", "3.0"]
+    assert speedups(30, 15, 7, 10) == ["1.0x", "unknown:", "unknown:", "3.0x"]
