@@ -22,7 +22,7 @@ help:
 	@echo "make wheel      build a wheel in dist/, to install with pip on other machines"
 	@echo "make dist       build and check the source package and the portable wheel of a release; needs micromamba; ARCH=aarch64 for ARM"
 	@echo "make docs       build the documentation site in build/docs"
-	@echo "make pictures   regenerate the pictures of README.md from real runs"
+	@echo "make pictures   regenerate the pictures and the README's demo table from real runs"
 	@echo "make test       run unit tests, simulated faults, Python tests and live tests: about 15 minutes after the demo"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
 	@echo "make lint       check formatting, types and module dependencies"
