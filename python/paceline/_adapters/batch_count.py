@@ -54,28 +54,49 @@ class BatchCount:
 
     def dummies_before(self, window: Window, progress: Progress, length: int) -> int:
         """Returns how many dummies must come before this window at least. Ask again after them."""
-        count, accumulation = self._count, self._accumulation
-        period, position = max(1, progress.period) * accumulation, window.index * accumulation
+        period = max(1, progress.period) * self._accumulation
         self._length, self._period = length, 1
         if window.assignment is None or window.assignment.mode == "pushed":
             return 0
         if window.assignment.is_extra:  # The script must step after its last batch.
-            return -(count + len(window.iterations)) % period
-        missed = position - count
+            return -(self._count + len(window.iterations)) % period
         if window.iterations[0].ends_batch is None:  # Cut iterations fill whole windows, and suit a step on any batch.
             self._period = period
-        if not progress.period and missed >= 0:
-            return min(missed, progress.open_steps * accumulation)
-        if not progress.period and not progress.open_steps and not self._has_stepped and count < _MAX_DUMMIES:
-            return 1  # The first step has aborted, and only the script's next update shows where its window ends.
-        if self._period == 1 or not missed:
+
+        position = window.index * self._accumulation
+        missed = position - self._count  # It is negative if the loop is ahead, for example after a repeat.
+        if not progress.period:  # The run has had no update yet, so the script's period is unknown.
+            if missed >= 0:
+                return min(missed, progress.open_steps * self._accumulation)
+            if self._awaits_first_update(progress):
+                return 1
+        if self._period == 1 or missed == 0:
             return missed % period
-        if length % period and 0 < missed <= _MAX_DUMMIES and self._steps_at_end is None:
+        return self._dummies_for_shifted_count(position, len(window.iterations))
+
+    def _awaits_first_update(self, progress: Progress) -> bool:
+        """After the first step has aborted, only the script's next update shows where its window ends."""
+        return not progress.open_steps and not self._has_stepped and self._count < _MAX_DUMMIES
+
+    def _dummies_for_shifted_count(self, position: int, iterations: int) -> int:
+        """Aligns a loop that accumulates gradients, and whose count differs from the window's `position`."""
+        length, period = self._length, self._period
+        missed = position - self._count
+        short_batches = length % period  # Batches of the epoch's last window if it is short, or else 0.
+
+        # Only the exact count is safe until the script has shown whether it steps after the epoch's last batch.
+        if short_batches and self._steps_at_end is None and 0 < missed <= _MAX_DUMMIES:
             return missed
-        end = count + len(window.iterations)
-        covers_short_end = length % period != 0 and count < length <= end
-        passes_end_first = end > length and self._steps_past_end is None
-        if missed < 0 and (covers_short_end or passes_end_first):
-            return missed % period or period
-        is_last = position >= length - length % period
-        return (missed - length if is_last and self._steps_at_end else missed) % period
+        if missed < 0 and self._meets_end_early(iterations):
+            return missed % period or period  # At least one dummy, because the script may step on that batch.
+        is_short_window = position >= length - short_batches
+        if is_short_window and self._steps_at_end:  # Dummies fill its front, so that it ends with a full period.
+            return (missed - length) % period
+        return missed % period
+
+    def _meets_end_early(self, iterations: int) -> bool:
+        """Says whether the script's check for the epoch's end may make it step in the next iterations."""
+        end = self._count + iterations
+        covers_short_end = self._length % self._period != 0 and self._count < self._length <= end
+        passes_end_first = end > self._length and self._steps_past_end is None
+        return covers_short_end or passes_end_first
