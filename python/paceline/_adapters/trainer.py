@@ -285,7 +285,7 @@ class _Callback(Decider):
 class _Training:
     """Controls each `Trainer.train()` through the methods that a subclass would override.
 
-    Each override gets the original method as its first argument, `original`.
+    Each override gets the original method as its first argument.
     """
 
     _feeder: Feeder

@@ -6,7 +6,7 @@ import contextlib
 import copy
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy
 from numpy.typing import NDArray
@@ -18,10 +18,6 @@ from paceline import _compat
 from paceline._data.costs import Costs, Lengths
 from paceline._data.generators import Generators
 from paceline._data.reader import copy_of
-
-if TYPE_CHECKING:
-    pass
-
 
 _MAX_SAMPLES = 10**7
 

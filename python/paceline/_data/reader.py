@@ -115,9 +115,8 @@ class Reader:
         self._loader: DataLoader[object] | None = None
         self._batches: Iterator[object] | None = None
         self._plan: Iterator[object] = iter(())
-        self._requested: collections.deque[object] = (
-            collections.deque()
-        )  # Indices that the loader has not answered yet.
+        # Indices that the loader has not answered yet.
+        self._requested: collections.deque[object] = collections.deque()
 
     @property
     def depth(self) -> int:

@@ -347,11 +347,9 @@ class Cursor:
 
     def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
         cutter = self._setup.cutter
-        return (
-            cutter.cut(iterations, self._division().min_samples)
-            if cutter.limit and self._setup.can_cut
-            else iterations
-        )
+        if cutter.limit and self._setup.can_cut:
+            return cutter.cut(iterations, self._division().min_samples)
+        return iterations
 
     def _batches_of(self, run_step: int) -> Sequence[Any]:
         assert self._setup.order
