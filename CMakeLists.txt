@@ -15,7 +15,7 @@ endif()
 
 option(PACELINE_RUNTIME "Build the programs and all libraries. OFF: only the policies and the codes" ${PROJECT_IS_TOP_LEVEL})
 option(PACELINE_TORCH "Build paceline-worker and the other programs that link LibTorch" OFF)
-option(PACELINE_PYTHON "Build the Python module of the laboratory (nanobind)" OFF)
+option(PACELINE_PYTHON "Build the Python package's modules: a script's worker and the simulator (nanobind)" OFF)
 option(PACELINE_FUZZ "Build the fuzzers (clang)" OFF)
 option(PACELINE_UNITY "Compile each module as one unit" ON)
 set(PACELINE_SANITIZE "" CACHE STRING "Sanitizers of the whole build, as -fsanitize= takes them")

@@ -1,4 +1,4 @@
-# The Python package `paceline`: two libraries, without LibTorch, and plain Python around them. The
+# The Python package `paceline`: two extension modules, without LibTorch, and plain Python around them. The
 # build's tree can be used as it is: PYTHONPATH=build/release/python python -c 'import paceline'.
 set(package ${CMAKE_CURRENT_BINARY_DIR}/paceline)
 
@@ -11,7 +11,6 @@ foreach(name ${files})
   file(CREATE_LINK ${CMAKE_CURRENT_SOURCE_DIR}/paceline/${name} ${package}/${name} SYMBOLIC)
 endforeach()
 
-# A script trains without the laboratory's module.
 if(NOT PACELINE_PYTHON)
   return()
 endif()
@@ -28,16 +27,23 @@ if(NOT nanobind_FOUND)
   message(FATAL_ERROR "The Python package needs nanobind. Run `tools/setup build`, or configure with -DPACELINE_PYTHON=OFF.")
 endif()
 
-# The package nanobind-backend has the part of nanobind that depends on the version of Python. So this
+# paceline_python_module(TARGET NAME OPTIONS...) adds the extension module paceline.NAME.
+#
+# The package nanobind-backend has the part of nanobind that depends on the version of Python. So a
 # module uses only the stable ABI, and one build serves Python 3.10 and newer.
-nanobind_add_module(paceline_python BACKEND_MODULE nanobind_backend NB_SUPPRESS_WARNINGS)
+function(paceline_python_module target name)
+  nanobind_add_module(${target} BACKEND_MODULE nanobind_backend NB_SUPPRESS_WARNINGS ${ARGN})
+  # The module shows none of our libraries' symbols, which could clash with PyTorch's.
+  target_link_options(${target} PRIVATE -Wl,--exclude-libs,ALL)
+  set_target_properties(${target} PROPERTIES OUTPUT_NAME ${name} LIBRARY_OUTPUT_DIRECTORY ${package})
+  add_dependencies(programs ${target})
+  # The wheel takes this file. scikit-build-core adds the Python files.
+  install(TARGETS ${target} LIBRARY DESTINATION paceline COMPONENT python EXCLUDE_FROM_ALL)
+endfunction()
+
+paceline_python_module(paceline_python _paceline)
 paceline_glob(sources *.cc)
 paceline_sources(paceline_python ${sources})
 target_link_libraries(paceline_python PRIVATE paceline_lab Eigen3::Eigen)
-target_link_options(paceline_python PRIVATE -Wl,--exclude-libs,ALL)
-add_dependencies(programs paceline_python)
-set_target_properties(paceline_python PROPERTIES OUTPUT_NAME _paceline
-                      LIBRARY_OUTPUT_DIRECTORY ${package})
 
-# The wheel takes this file. scikit-build-core adds the Python files.
-install(TARGETS paceline_python LIBRARY DESTINATION paceline COMPONENT python EXCLUDE_FROM_ALL)
+add_subdirectory(worker)

@@ -1,19 +1,33 @@
 #pragma once
 
-#include <cstddef>
-#include <string_view>
+#include <exception>
+#include <string>
 #include <vector>
 
 #include <nlohmann/json.hpp>
 
+#include "paceline/base/json.h"
 #include "paceline/base/tensor.h"
 #include "paceline/core/memory_need.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/python_bridge/records.h"
 #include "paceline/runtime/role_process.h"
 
-// The C functions of both engines read a script's description, and write texts for it. Each
-// reader throws if the description is wrong.
+namespace paceline::protocol {
+
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(ScriptPhase, training, growth, first_step, step, epoch, lingers)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Auditing, is_possible, can_add_dry_runs, may_count, cuts_batches,
+                                   has_private_samples)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Placement, cluster, machine, backend, device)
+
+}  // namespace paceline::protocol
+
+// A script describes itself in a JSON document when it joins a run. The document has the worker's
+// settings, the model's tensors and the fields of protocol::Enroll or core::ps::TrainerInfo:
+//
+//   {"folder": "...", "rank": 0, "local": 0, "from_agent": 5, "to_agent": 6,
+//    "tensors": [{"name": "w", "shape": [3, 3], "is_buffer": false, "aliases": []}], ...}
+//
+// The readers below throw if a key is missing or has another type.
 namespace paceline::script {
 
 inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
@@ -57,9 +71,17 @@ inline runtime::EmbeddedWorker worker_of(const nlohmann::json& description) {
           .to_agent = description.at("to_agent")};
 }
 
-// Copies as much of the text as fits into `size` bytes, with a zero at its end.
-inline void put(std::string_view text, char* to, std::size_t size) {
-  if (size > 0) to[text.copy(to, size - 1)] = '\0';
+// Parses the text and returns the Result of `read`. An exception becomes an error.
+template <typename Read>
+std::invoke_result_t<Read&, const nlohmann::json&> with_description(const std::string& text,
+                                                                    Read read) {
+  try {
+    const auto description = parse_json<nlohmann::json>(text, kLocalJson);
+    if (!description) return fail(description.error());
+    return read(*description);
+  } catch (const std::exception& problem) {
+    return fail(Code::InvalidArgument, problem.what());
+  }
 }
 
 }  // namespace paceline::script

@@ -9,7 +9,7 @@
 namespace paceline::script {
 namespace {
 
-constexpr auto kLongestWait = std::chrono::milliseconds(100);
+constexpr auto kMaxWait = std::chrono::milliseconds(100);
 constexpr std::size_t kMaxUpcoming = 1U << 16U;
 
 // Visits each shard's piece of a range of the flat vector.
@@ -46,7 +46,7 @@ Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions)
   while (true) {
     if (const auto answer = urgent()) return *answer;
     if (task_ == Task::Step || task_ == Task::Hold) break;
-    if (changed_.wait_for(mutex_, kLongestWait) == std::cv_status::timeout) return Answer::Wait;
+    if (changed_.wait_for(mutex_, kMaxWait) == std::cv_status::timeout) return Answer::Wait;
   }
   const auto now = Clock::now();
   waited_ += now - waits_since_.value_or(now);
@@ -63,7 +63,7 @@ Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions)
   return task_ == Task::Hold ? Answer::Hold : Answer::Train;
 }
 
-std::vector<protocol::Range> Exchange::upcoming(std::size_t most) {
+std::vector<protocol::Range> Exchange::upcoming(std::size_t max_batches) {
   const MutexLock lock(mutex_);
   std::vector<protocol::Range> batches;
   for (const protocol::Range& range : leased_) {
@@ -74,7 +74,7 @@ std::vector<protocol::Range> Exchange::upcoming(std::size_t most) {
       if (batches.back() == positions_) batches.clear();
     }
   }
-  batches.resize(std::min(most, batches.size()));
+  batches.resize(std::min(max_batches, batches.size()));
   return batches;
 }
 
@@ -125,7 +125,7 @@ Exchange::Answer Exchange::await_end() {
   const MutexLock lock(mutex_);
   while (true) {
     if (const auto answer = urgent()) return *answer;
-    if (changed_.wait_for(mutex_, kLongestWait) == std::cv_status::timeout) return Answer::Wait;
+    if (changed_.wait_for(mutex_, kMaxWait) == std::cv_status::timeout) return Answer::Wait;
   }
 }
 
@@ -166,7 +166,7 @@ Payload Exchange::take_first_state() {
 
 Exchange::Answer Exchange::await_optimizer(core::Checkpoint& state) {
   const MutexLock lock(mutex_);
-  if (!news_.optimizer && !over_) changed_.wait_for(mutex_, kLongestWait);
+  if (!news_.optimizer && !over_) changed_.wait_for(mutex_, kMaxWait);
   if (!news_.optimizer) return over_ ? Answer::Over : Answer::Wait;
   state = *std::exchange(news_.optimizer, std::nullopt);
   return Answer::Return;

@@ -46,8 +46,8 @@ class Exchange final : public core::ps::Trainer {
   // servers' parameters. The answer is Return if they begin at `until` or later. The batch then
   // waits for the script's next loop.
   Answer next(std::uint64_t until, protocol::Range& positions) PACELINE_EXCLUDES(mutex_);
-  // Returns at most `most` batches that probably come after that of next(). It does not wait.
-  std::vector<protocol::Range> upcoming(std::size_t most) PACELINE_EXCLUDES(mutex_);
+  // Returns up to `max_batches` batches that probably come after that of next(). It does not wait.
+  std::vector<protocol::Range> upcoming(std::size_t max_batches) PACELINE_EXCLUDES(mutex_);
   // Copies some of the parameters with which the open step began. Returns false outside a step.
   bool read(std::uint64_t offset, std::span<float> values) PACELINE_EXCLUDES(mutex_);
   // Writes `count` floats of the open step's gradient, or zeros for null. Any thread may call this,

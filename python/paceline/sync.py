@@ -269,7 +269,10 @@ class Policy(SyncPolicy):
         return _plain_fields(f"{type(self).__name__}.{method[1:]}()", fields)
 
 
-def _plain_fields(who: str, fields: tuple[object, ...]) -> tuple[object, ...]:
+_PlainFields = tuple[list[list[PushId]], list[PushId], list[int], list[int], str]
+
+
+def _plain_fields(who: str, fields: tuple[object, ...]) -> _PlainFields:
     """Converts a decision's fields to lists and Python integers. Raises TypeError if a field is invalid."""
     apply, drop, cancel, release, reason = fields
     if not isinstance(reason, str):

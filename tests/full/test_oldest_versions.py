@@ -20,7 +20,7 @@ def programs():
     folder = BUILD / "-".join(["oldest", pytorch, *frameworks.values()])
     if not (folder / "installed").exists():
         create_environment(folder, "python=3.10", f"pytorch={pytorch}.*=cpu_*", "pip")
-        pins = [f"{name}=={version}.*" for name, version in frameworks.items()]
+        pins = [f"{name}=={version}.*" for name, version in frameworks.items()] + ["nanobind-backend"]
         subprocess.run([folder / "bin/pip", "install", "-q", "--no-compile", *pins], check=True)
         (folder / "installed").touch()
     return folder / "bin"

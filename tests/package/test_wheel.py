@@ -68,10 +68,10 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
         cwd=tmp_path,
         env=bare,
     )
-    for name in ["paceline/bin/paceline ", "paceline/libpaceline_worker.so", "paceline.libs/libssl", "NOTICE"]:
+    for name in ["paceline/bin/paceline ", "paceline/_worker.abi3.so", "paceline.libs/libssl", "NOTICE"]:
         assert name in sent
     assert "paceline/_launch/ssh/scripts/workspace.sh" in sent
-    for binary in ["bin/paceline", "libpaceline_worker.so"]:
+    for binary in ["bin/paceline", "_worker.abi3.so"]:
         elf = run("readelf", "--wide", "--segments", "--dynamic", "--dyn-syms", packages / "paceline" / binary)
         for protection in ["file type is DYN", "GNU_RELRO", "BIND_NOW", "__stack_chk_fail", "_chk@"]:
             assert protection in elf, binary

@@ -423,7 +423,7 @@ def successor_session(monkeypatch, steps, record, promoted_at):
 
 
 class Heard:
-    """Stands in for `telemetry.Sender` on all workers, and averages their values as the coordinator does."""
+    """Stands in for `TelemetrySender` on all workers, and averages their values as the coordinator does."""
 
     def __init__(self):
         self.values, self.lengths = {}, set()

@@ -1,108 +1,102 @@
-"""Compares the Python package with paceline/python_bridge."""
+"""Tests the module `paceline._worker` without a run."""
 
-import ast
-import ctypes
-import inspect
-import json
+import io
+import os
+import pickle
 import re
 import subprocess
-import typing
+import sys
 
 import pytest
-from conftest import ROOT
-from paceline._base import backend, watchdog
-from paceline._base.environment import C_TYPES, library
-from paceline._engines import group, lockstep, policy
-from paceline._state import replica, sparse
+import torch
+from conftest import BUILD, ROOT
+from paceline import _worker
+from paceline._state import state
+from paceline.errors import InvalidArgument, Unavailable
+from torch.utils.dlpack import to_dlpack
 
 
-@pytest.fixture
-def interface():
-    return json.loads(library().paceline_interface())
-
-
-def values_of(header, name):
-    """Returns the values of a C++ enum by their names in lower case."""
-    text = re.sub(r"//.*", "", (ROOT / "paceline" / header).read_text())
-    (body,) = re.findall(rf"enum class {name} : [\w:]+ {{([\w\s,]*)}}", text)
-    return {word.lower(): value for value, word in enumerate(re.findall(r"\w+", body))}
-
-
-def test_each_exported_function_has_a_signature(interface):
-    symbols = subprocess.check_output(["nm", "--dynamic", "--defined-only", library()._name], text=True)
-    assert set(re.findall(r" T (paceline_\w+)", symbols)) == set(interface["functions"])
-
-
-def test_python_uses_exactly_these_functions_with_their_counts_of_arguments(interface):
-    """ctypes accepts surplus arguments."""
-    used = set()
-    for path in (ROOT / "python/paceline").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            match node:
-                case ast.Attribute(attr=name) if name.startswith("paceline_"):
-                    used.add(name)
-                case ast.Call(func=ast.Attribute(attr=name), args=arguments) if name in interface["functions"]:
-                    if not any(isinstance(argument, ast.Starred) for argument in arguments):
-                        assert len(arguments) == len(interface["functions"][name]["arguments"]), (
-                            f"{path}:{node.lineno}"
-                        )
-    assert used == set(interface["functions"])
-
-
-def test_records_have_the_same_fields_and_types(interface):
-    def json_type(hint):
-        if typing.get_origin(hint):
-            return list
-        return dict if issubclass(hint, tuple) else hint
-
-    for name, example in interface["records"].items():
-        hints = typing.get_type_hints(getattr(backend, name, None) or getattr(group, name))
-        assert {key: json_type(hint) for key, hint in hints.items()} == {
-            key: type(value) for key, value in example.items()
-        }, name
-
-
-def test_each_field_of_an_assignment_reaches_python():
-    """An assignment is no record, because Python turns some of its fields into callbacks."""
-
-    def names_in(path, first_line, pattern):
-        body = (ROOT / "paceline" / path).read_text().split(first_line)[1].split("\n}")[0]
-        return set(re.findall(pattern, re.sub(r"//.*", "", body)))
-
-    fields = names_in("lockstep/worker/script_state.h", "struct Assignment {", r"(\w+)(?: = .*)?;")
-    sent = names_in("python_bridge/lockstep.cc", "std::string assignment_json(", r'{"(\w+)",')
-    assert fields - sent == {"cost"}, "only the C++ worker needs the cost"
-    source = inspect.getsource(lockstep.LockstepBackend.next) + inspect.getsource(lockstep.LockstepBackend._pause)
-    assert set(re.findall(r'(?:fields|position)\["(\w+)"\]', source)) == sent
-
-
-def test_structs_have_the_same_layout(interface):
-    for name, layout in interface["layouts"].items():
-        struct = getattr(sparse, f"_Kernel{name}")
-        own = {key: (getattr(struct, key).offset, c_type) for key, c_type in struct._fields_}
-        assert own == {key: (field["offset"], C_TYPES[field["type"]]) for key, field in layout["fields"].items()}
-        assert ctypes.sizeof(struct) == layout["size"]
+def test_the_stubs_are_up_to_date(tmp_path):
+    subprocess.run([ROOT / "tools/stubs", BUILD, tmp_path], env=os.environ | {"PYTHON": sys.executable}, check=True)
+    for name in ("_paceline.pyi", "_worker.pyi"):
+        committed = (ROOT / "python/paceline" / name).read_text()
+        assert committed == (tmp_path / name).read_text(), f"{name} is out of date; run: tools/stubs {BUILD}"
 
 
 @pytest.mark.parametrize(
-    "own, header, name",
+    "bound, header, name",
     [
-        (backend.AuditResult, "protocol/lockstep_messages.h", "AuditResult"),
-        (backend.Certainty, "protocol/lockstep_messages.h", "Certainty"),
-        (backend.Effect, "protocol/lockstep_messages.h", "Effect"),
-        (backend.ValueSource, "protocol/lockstep_messages.h", "ValueSource"),
-        (lockstep._Action, "lockstep/worker/script_state.h", "Action"),
-        (lockstep._Outcome, "lockstep/worker/gradient_stepper.h", "Outcome"),
-        (lockstep._Task, "lockstep/worker/merger.h", "Kind"),
-        (policy._Answer, "python_bridge/exchange.h", "Answer"),
-        (replica.BaseRole, "lockstep/worker/script_state.h", "BaseRole"),
+        (_worker.Action, "lockstep/worker/script_state.h", "Action"),
+        (_worker.Activity, "protocol/common_messages.h", "Kind"),
+        (_worker.Answer, "python_bridge/exchange.h", "Answer"),
+        (_worker.AuditResult, "protocol/lockstep_messages.h", "AuditResult"),
+        (_worker.BaseRole, "lockstep/worker/script_state.h", "BaseRole"),
+        (_worker.Certainty, "protocol/lockstep_messages.h", "Certainty"),
+        (_worker.Effect, "protocol/lockstep_messages.h", "Effect"),
+        (_worker.MergeKind, "lockstep/worker/merger.h", "Kind"),
+        (_worker.Outcome, "lockstep/worker/gradient_stepper.h", "Outcome"),
+        (_worker.ValueSource, "protocol/lockstep_messages.h", "ValueSource"),
     ],
 )
-def test_enums_have_the_same_values(own, header, name):
-    assert {member.name.replace("_", "").lower(): member.value for member in own} == values_of(header, name)
+def test_each_value_of_an_enum_is_bound(bound, header, name):
+    text = re.sub(r"//.*", "", (ROOT / "paceline" / header).read_text())
+    (body,) = re.findall(rf"enum class {name} : [\w:]+ {{([\w\s,]*)}}", text)
+    assert len(bound) == len(re.findall(r"\w+", body))
+    assert pickle.loads(pickle.dumps(list(bound))) == list(bound)
 
 
-def test_single_values_of_enums_are_the_same():
-    precisions = {str(dtype).removeprefix("torch."): value for dtype, value in lockstep._PRECISIONS.items()}
-    assert precisions.items() <= values_of("algo/compression/compressor.h", "Precision").items()
-    assert values_of("protocol/common_messages.h", "Kind")["loading"] == watchdog._LOADING
+def test_each_field_of_an_assignment_is_bound():
+    text = re.sub(r"//.*", "", (ROOT / "paceline/lockstep/worker/script_state.h").read_text())
+    fields = set(re.findall(r"(\w+)(?: = .*)?;", text.split("struct Assignment {")[1].split("\n}")[0]))
+    assert fields - set(dir(_worker.Position)) == {"cost"}, "only the C++ worker needs the cost"
+
+
+def test_the_module_exports_none_of_its_libraries():
+    symbols = subprocess.check_output(["nm", "--dynamic", "--defined-only", "--demangle", _worker.__file__], text=True)
+    assert re.findall(r" T (.*)", symbols) == ["PyInit__worker"]
+
+
+def test_the_module_loads_little_and_exits_silently_beside_daemon_threads():
+    code = """
+import sys, threading
+from paceline import _worker
+assert not {"torch", "numpy", "paceline._paceline"} & set(sys.modules)
+
+def flush(sender):
+    while True:
+        sender.flush()
+
+for _ in range(3):
+    threading.Thread(target=flush, args=[_worker.TelemetrySender.instance()], daemon=True).start()
+"""
+    done = subprocess.run([sys.executable, "-c", code], env={"PYTHONPATH": str(BUILD / "python")}, capture_output=True)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+@pytest.mark.parametrize("description", ["{", "{}", '{"tensors": 3}'])
+def test_a_wrong_description_raises(description):
+    with pytest.raises(InvalidArgument):
+        _worker.LockstepWorker.join(description)
+    with pytest.raises(InvalidArgument):
+        _worker.PolicyWorker.join(description, [], to_dlpack(torch.zeros(0, 3)))
+
+
+def test_a_missing_status_raises(tmp_path):
+    with pytest.raises(Unavailable, match="the run is not running"):
+        _worker.status(tmp_path / "status.json")
+
+
+@pytest.mark.parametrize("base", [torch.zeros(8).double(), torch.zeros(8)[::2]], ids=["type", "layout"])
+def test_an_unsuitable_tensor_is_not_copied(base):
+    with pytest.raises(TypeError):
+        _worker.sparse_merge([], to_dlpack(base), [], 1, 1, None, 1)
+
+
+def test_a_state_buffer_works_like_a_file(tmp_path):
+    tree = {"weights": torch.arange(5.0), "step": 3}
+    packed = state.pack(tree, lambda size: _worker.StateBuffer.create(tmp_path, size))
+    assert packed.seek(0, io.SEEK_END) == state.pack(tree).seek(0, io.SEEK_END)
+    assert packed.readinto(memoryview(bytearray(1))) == 0
+    torch.testing.assert_close(state.load(state.unpack(packed)), tree)
+    with pytest.raises(MemoryError, match="has room"):
+        packed.write(memoryview(bytearray(1)))

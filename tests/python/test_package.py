@@ -72,8 +72,9 @@ def test_adapters_write_no_field_of_the_session():
     assert not writes
 
 
-def test_the_extension_is_not_linked_with_libtorch():
-    extension = next((BUILD / "python/paceline").glob("_paceline*.so"))
+@pytest.mark.parametrize("name", ["_paceline", "_worker"])
+def test_the_extension_is_not_linked_with_libtorch(name):
+    extension = next((BUILD / "python/paceline").glob(f"{name}.*.so"))
     linked = subprocess.run(["ldd", extension], capture_output=True, text=True, check=True).stdout
     assert "libtorch" not in linked and "libc10" not in linked  # an address may contain c10
 
@@ -94,11 +95,6 @@ def test_what_is_public_is_there_and_documented(module):
 def test_it_is_typed():
     package = pathlib.Path(sync.__file__).parent
     assert (package / "py.typed").exists()
-    # The stub names what the extension has, and nothing else.
-    namespace = {}
-    exec((package / "_paceline.pyi").read_text(), namespace)
-    stub = {name for name in namespace if not name.startswith("__")} - {"annotations", "Callable", "Sequence", "Any"}
-    assert stub == {name for name in dir(paceline._paceline) if not name.startswith("__")}
 
 
 def test_an_error_is_told_as_on_the_command_line():

@@ -1,19 +1,18 @@
-"""The back end of the parameter server, with a stand-in for the worker's library. tests/e2e/test_scripts.py runs the
-real one.
+"""The back end of the parameter server, with a stand-in for `PolicyWorker`.
+
+tests/e2e/test_scripts.py runs the real one.
 """
 
-import ctypes
 import functools
 import json
 import math
 import random
-import types
+from unittest import mock
 
 import pytest
 import torch
 from paceline._adapters.loops import LoaderLoop
 from paceline._engines import policy
-from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
@@ -22,9 +21,10 @@ from paceline._state.schedule_end import known_end
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
 from paceline._step.update_guard import warn_of_step_outside_loop
+from paceline._worker import Answer, PolicyWorker
 
 
-class Library:
+class FakeServers:
     """Hands out these positions, one after the other.
 
     The run has begun at `start`. It keeps what each push has had.
@@ -33,35 +33,38 @@ class Library:
     def __init__(self, positions, start):
         self.positions = list(positions)
         self.vector, self.offsets, self.pushes, self.differences = torch.ones(100), [], [], []
-        calls = {"next": self.next, "upcoming": self.upcoming, "end_step": self.end_step, "write": self.write}
-        calls |= {"announce": self.offsets.append, "report": lambda kind, _: self.differences.append(kind)}
         self.doubts = {}
-        calls["finish"] = lambda _: policy._Answer.RETURN
-        calls["report_unchecked"] = lambda kind, text: self.doubts.setdefault(kind.decode(), text.decode())
-        calls["start"] = lambda text, _: setattr(text, "value", json.dumps(start).encode())
-        self.functions = types.SimpleNamespace()
-        for name in json.loads(environment.library().paceline_interface())["functions"]:
-            setattr(
-                self.functions, name, functools.partial(calls.get(name.removeprefix("paceline_policy_"), lambda *_: 0))
-            )
-
-    def next(self, until, batch):
-        batch[:] = self.positions[0], 1
-        return policy._Answer.TRAIN if batch[0] < until else policy._Answer.RETURN
-
-    def upcoming(self, into, most):
-        later = self.positions[1 : 1 + most]
-        into[: 2 * len(later)] = [number for position in later for number in (position, 1)]
-        return len(later)
-
-    def write(self, offset, address, count):
-        self.vector[offset : offset + count] = (
-            torch.tensor((ctypes.c_float * count).from_address(address)[:]) if address else 0
+        self.worker = mock.Mock(
+            spec=PolicyWorker,
+            next=self.next,
+            upcoming=self.upcoming,
+            write=self.write,
+            write_zeros=lambda offset, count: self.vector[offset : offset + count].zero_(),
+            announce=self.offsets.append,
+            end_step=self.end_step,
+            report_difference=lambda kind, _: self.differences.append(kind),
+            report_unchecked=self.doubts.setdefault,
+            start=lambda: json.dumps(start),
+            first_state=lambda: None,
+            read=lambda *_: False,
+            await_optimizer=lambda *_: Answer.OVER,
+            finish=lambda _: Answer.RETURN,
         )
+        self.worker.join.return_value = self.worker
+
+    def next(self, until):
+        return Answer.TRAIN if self.positions[0] < until else Answer.RETURN, (self.positions[0], 1)
+
+    def upcoming(self, max_batches):
+        return [(position, 1) for position in self.positions[1 : 1 + max_batches]]
+
+    def write(self, offset, gradient):
+        values = torch.from_dlpack(gradient).flatten()
+        self.vector[offset : offset + len(values)] = values
 
     def end_step(self, groups, *reduction):
         self.positions.pop(0)
-        self.pushes.append(([group["lr"] for group in json.loads(groups)], *reduction))
+        self.pushes.append(([group.lr for group in groups], *reduction))
 
 
 @pytest.fixture(autouse=True)
@@ -72,20 +75,20 @@ def usual_clipping(monkeypatch):
 
 
 def connect(monkeypatch, positions, *objects, batch_size=1):
-    library = Library(positions, {"step": 0, "epoch": 0})
-    monkeypatch.setattr(policy, "library", lambda: library.functions)
+    servers = FakeServers(positions, {"step": 0, "epoch": 0})
+    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     session = Session(Settings(rank=1, policy="asp"))
     session.add(*objects)
     session.use_loader(torch.utils.data.DataLoader(range(10 * batch_size), batch_size))
     session.begin_epoch()
-    return session, library
+    return session, servers
 
 
 def join(monkeypatch, positions, run_epoch=0, rank=1, code="", loader=None):
     """A script with ten batches in an epoch. Batch i has the sample i."""
-    library = Library(positions, {"step": 0, "epoch": run_epoch})
-    monkeypatch.setattr(policy, "library", lambda: library.functions)
+    servers = FakeServers(positions, {"step": 0, "epoch": run_epoch})
+    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
@@ -178,14 +181,14 @@ def test_each_part_has_the_rate_of_its_step_also_on_a_late_worker(monkeypatch):
     model = torch.nn.Linear(1, 1)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
-    session, library = connect(monkeypatch, [4, 5, 6, 11, 14, 20], model, optimizer, scheduler, batch_size=2)
+    session, servers = connect(monkeypatch, [4, 5, 6, 11, 14, 20], model, optimizer, scheduler, batch_size=2)
     while window := session.next_window():
         session.begin_iteration(window.iterations[0])
         if window.step != 7 and session.should_step():
             optimizer.step()
             scheduler.step()
-    assert library.pushes == [*(([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)), ([0], 0, 0, 0)]
-    assert library.differences == [b"skipped_part"]
+    assert servers.pushes == [*(([0.5**step], 0.5, 0, 0) for step in (2, 2, 3, 5)), ([0], 0, 0, 0)]
+    assert servers.differences == ["skipped_part"]
 
 
 @pytest.mark.parametrize("change", [None, "clip", "negate", "again", "overflow"])
@@ -194,11 +197,11 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
     model = torch.nn.Sequential(torch.nn.Linear(2, 3), torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 3))
     model.register_buffer("mask", torch.tensor([0, -torch.inf]))
     groups = [{"params": model[::2].parameters()}, {"params": model[1].parameters(), "lr": 0.25}]
-    session, library = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5))
+    session, servers = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(groups, lr=0.5))
     session.begin_iteration(session.next_window().iterations[0])
     session.backend._push.note_buffers()
     flat, early = session.replica.model, []
-    model[0].weight.register_hook(lambda _: early.extend(library.offsets))
+    model[0].weight.register_hook(lambda _: early.extend(servers.offsets))
     for _ in range(1 + (change == "again")):
         model(torch.randn(8, 2)).pow(3).sum().backward()
     assert flat.offsets[flat.names.index("2.weight")] in early
@@ -212,10 +215,10 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
         "1.running_mean": -model[1].running_mean,
         "1.running_var": 1 - model[1].running_var,
     }
-    torch.testing.assert_close(dict(zip(flat.names, flat.view(library.vector).views)), expected)
-    assert (library.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
-    assert library.pushes == [([] if change == "overflow" else [0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
-    assert library.differences == [b"changed_gradients"] * (change == "negate")
+    torch.testing.assert_close(dict(zip(flat.names, flat.view(servers.vector).views)), expected)
+    assert (servers.offsets[-1] == flat.size) == (change not in (None, "clip")), "it has withdrawn the buckets"
+    assert servers.pushes == [([] if change == "overflow" else [0.5, 0.25], 1, 0.125 * (change == "clip"), 0)]
+    assert servers.differences == ["changed_gradients"] * (change == "negate")
 
 
 @pytest.mark.parametrize(
@@ -283,7 +286,7 @@ def test_a_resume_inside_a_step_keeps_the_rate_of_that_step(monkeypatch):
         model = torch.nn.Linear(1, 1)
         optimizer = torch.optim.SGD(model.parameters(), lr=1)
         scheduler = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.5)
-        session, library = connect(monkeypatch, positions, model, optimizer, scheduler, batch_size=2)
+        session, servers = connect(monkeypatch, positions, model, optimizer, scheduler, batch_size=2)
         if packed:
             session.replica.restore(None, packed)
         session.begin_iteration(session.next_window().iterations[0])
@@ -291,13 +294,13 @@ def test_a_resume_inside_a_step_keeps_the_rate_of_that_step(monkeypatch):
         scheduler.step()
         session.end_window()
         packed = session.replica.snapshot(1, is_brief=True)
-    assert library.pushes[0][0] == [1]
+    assert servers.pushes[0][0] == [1]
 
 
 def own_loop(monkeypatch, positions, factor, averages=lambda _: [], **options):
     """The main worker's own loop has epochs of ten batches, and a `LambdaLR` with this function."""
-    library = Library(positions, {"step": 0, "epoch": 0})
-    monkeypatch.setattr(policy, "library", lambda: library.functions)
+    servers = FakeServers(positions, {"step": 0, "epoch": 0})
+    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
     model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10))
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
@@ -308,7 +311,7 @@ def own_loop(monkeypatch, positions, factor, averages=lambda _: [], **options):
     for average in averages(model):
         session.add_average(average)
     LoaderLoop(session, loader, 1)
-    return session, library, loader, optimizer, scheduler
+    return session, servers, loader, optimizer, scheduler
 
 
 def cosine(step, num_training_steps=14):
@@ -316,7 +319,7 @@ def cosine(step, num_training_steps=14):
 
 
 def test_a_loop_with_its_own_counter_ends_with_its_schedule(monkeypatch, caplog):
-    session, library, loader, optimizer, scheduler = own_loop(monkeypatch, [0, 3, 9, 10, 12, 15, 17, 20, 30], cosine)
+    session, servers, loader, optimizer, scheduler = own_loop(monkeypatch, [0, 3, 9, 10, 12, 15, 17, 20, 30], cosine)
     seen = []
     for _ in range(3):
         for _ in loader:
@@ -324,17 +327,19 @@ def test_a_loop_with_its_own_counter_ends_with_its_schedule(monkeypatch, caplog)
             scheduler.step()
             seen.append(session.progress.updates)
     session.finish()
-    assert [rates for rates, *_ in library.pushes][1:] == [[cosine(step)] for step in (3, 9, 10, 12)]
+    assert [rates for rates, *_ in servers.pushes][1:] == [
+        [torch.tensor(cosine(step)).item()] for step in (3, 9, 10, 12)
+    ]
     assert seen == [1, 4, 10, 11, 13, 14, 14], "the loop sees the last step, and its third epoch gets a dummy"
     assert scheduler.get_last_lr() == [0]
-    assert "made 14 steps, and the main script's loop has counted 5" in library.doubts["own_counter"]
+    assert "made 14 steps, and the main script's loop has counted 5" in servers.doubts["own_counter"]
     assert caplog.text.count("set the limit in epochs") == caplog.text.count("schedule has ended at step 14") == 1
 
 
 @pytest.mark.parametrize("interval, is_declared", [("epoch", False), ("step", True)])
 def test_other_loops_end_as_alone(monkeypatch, caplog, interval, is_declared):
     positions = [0, 3, 12, 15, 17, 20]
-    _, library, loader, optimizer, scheduler = own_loop(
+    _, servers, loader, optimizer, scheduler = own_loop(
         monkeypatch, positions, cosine, depends_on_iteration_count=not is_declared
     )
     for _ in range(2):
@@ -344,17 +349,17 @@ def test_other_loops_end_as_alone(monkeypatch, caplog, interval, is_declared):
                 scheduler.step()
         if interval == "epoch":
             scheduler.step()
-    assert len(library.pushes) == 5 and ("limit in epochs" in caplog.text) != is_declared
+    assert len(servers.pushes) == 5 and ("limit in epochs" in caplog.text) != is_declared
 
 
 def test_a_worker_that_comes_after_the_schedule_pushes_nothing_and_cannot_loop_for_ever(monkeypatch):
-    _, library, loader, optimizer, scheduler = own_loop(monkeypatch, [15, 16, 20], cosine)
+    _, servers, loader, optimizer, scheduler = own_loop(monkeypatch, [15, 16, 20], cosine)
     with pytest.raises(InvalidArgument, match="waits for more steps"):
         for _ in range(2000):
             for _ in loader:
                 optimizer.step()
                 scheduler.step()
-    assert not library.pushes
+    assert not servers.pushes
 
 
 def with_floor(num_training_steps):
@@ -381,7 +386,7 @@ def test_the_end_of_a_schedule(factor, end):
     "updated, count", [(range(10), 10), (range(3, 10), 8), ([0, 5], 2)], ids=["always", "after a warm-up", "at times"]
 )
 def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, updated, count):
-    session, library, loader, optimizer, _ = own_loop(
+    session, servers, loader, optimizer, _ = own_loop(
         monkeypatch, [0, 1, 3, 5, 4, 8, 10], cosine, lambda model: [torch.optim.swa_utils.AveragedModel(model)]
     )
     (average,), (model,) = session.components.averages, session.components.models
@@ -389,4 +394,4 @@ def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, upd
         optimizer.step()
         if batch.item() in updated:
             average.update_parameters(model)
-    assert average.n_averaged == count and ("averaged_weights" in library.doubts) == (count == 2)
+    assert average.n_averaged == count and ("averaged_weights" in servers.doubts) == (count == 2)

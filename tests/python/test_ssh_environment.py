@@ -372,12 +372,22 @@ def test_packages_from_no_index_arrive_without_their_secrets(tmp_path, host, pip
     assert host.run("grep -rlI hunter2 . || true") == ""
 
 
+def test_an_existing_python_gets_nanobind_backend_if_it_lacks_it(tmp_path, host):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "bare"], check=True)
+    (site,) = (tmp_path / "bare").glob("lib/*/site-packages")
+    for name in ("torch", "numpy"):
+        write(site / f"{name}.py", "")
+    words = host.install(str(tmp_path / "bare/bin/python"))
+    script = '"$@" python -c "import paceline._worker, nanobind_backend; print(nanobind_backend.__file__)"'
+    assert host.cache in host.run(script, *words[:-1])
+
+
 def test_an_existing_python_gets_this_paceline_or_a_wheel_of_it(tmp_path, host):
     with pytest.raises(HostError, match="there is no program /absent"):
         host.install("/absent")
     words = host.install(sys.executable)
     assert host.cache in host.run(
-        '"$@" python -c "from paceline._base.environment import library; print(library())"', *words[:-1]
+        '"$@" python -c "import paceline._worker; print(paceline._worker.__file__)"', *words[:-1]
     )
 
     write(host.home / "bin/uname", "echo riscv64")

@@ -1,7 +1,5 @@
 """Under a policy, a script may not train on weights that it has changed by itself."""
 
-import ctypes
-
 import conftest  # noqa: F401, it finds the package
 import pytest
 import torch
@@ -16,9 +14,12 @@ def guarded(dtype=torch.float32, report=None):
     model = torch.nn.Sequential(torch.nn.BatchNorm1d(300), torch.nn.Linear(300, 300).to(dtype))
     flat = FlatModel([model])
     flat.read(flat.view(sent := torch.empty(flat.size)))
-    guard = WeightGuard(
-        flat, lambda offset, address, count: ctypes.memmove(address, sent[offset:].data_ptr(), 4 * count), report
-    )
+
+    def read(offset, out):
+        out.view(-1).copy_(sent[offset : offset + out.numel()])
+        return True
+
+    guard = WeightGuard(flat, read, report)
     guard.note_pull()
     model[0].running_mean += 1  # The changes of buffers reach the servers.
     return model[1].weight, guard

@@ -13,6 +13,11 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import torch
 
+from paceline._worker import AuditResult as AuditResult
+from paceline._worker import Certainty as Certainty
+from paceline._worker import Effect as Effect
+from paceline._worker import ValueSource as ValueSource
+
 ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
 
@@ -76,18 +81,6 @@ class Part(NamedTuple):
     end: int
 
 
-class AuditResult(enum.IntEnum):
-    """How the gradient of a batch follows from those of its parts. The values are those of `protocol::AuditResult`."""
-
-    NONE = 0
-    UNDECIDED = 1
-    MEAN = 2
-    CLOSE = 3
-    SUM = 4
-    DIFFERS = 5
-    VARIES = 6
-
-
 class PartRule(NamedTuple):
     """How the run may divide a batch, according to its audits. It has the fields of `protocol::PartRule`."""
 
@@ -138,22 +131,6 @@ class Projection:
     nanoseconds: int = 0
     roundoff: float = 0.0
     shapes: int = 0
-
-
-class Certainty(enum.IntEnum):
-    """The values of `protocol::Certainty`."""
-
-    NONE = 0
-    COUNTED = 1
-    KNOWN = 2
-
-
-class ValueSource(enum.IntEnum):
-    """The values of `protocol::ValueSource`."""
-
-    NONE = 0
-    MAIN = 1
-    OTHER = 2
 
 
 class Vote(NamedTuple):
@@ -286,22 +263,6 @@ class Pause(NamedTuple):
     run_epoch: int = 0  # The run's epoch, with BEHIND.
     rule: PartRule = PartRule()  # With AUDIT, CALIBRATE and SIT_OUT.
     audit: Audit = Audit()  # With AUDIT. CALIBRATE sets only its tasks.
-
-
-class Effect(enum.IntEnum):
-    """What a finding means for the run. The values are those of `protocol::Finding::Effect`."""
-
-    NOTE = 0  # The run shows the text once.
-    WAITS = 1  # The run waits for late workers, and shows the text when it first does so.
-    DIFFERENCE = 2  # The result is not that of the script alone.
-    MULTIPLE = 3  # A part must be a multiple of `number` positions. The run shows the text once.
-    NO_MERGES = 4  # Merges would harm the script. The text is the difference that they make.
-    UNCHECKED = 5  # The result may differ from that of the script alone, and no check can tell.
-    # The worker has trained less than one of the script's batches at once. `number` is the `AuditResult` of that step.
-    SLICED = 6
-    EACH_BATCH = 7  # The script needs `PartRule.exchanges_each_batch`.
-    NO_SERVERS = 8  # The parameter server cannot run the script. The text says why, and what helps.
-    MIN_PART = 9  # A part must have at least `number` positions.
 
 
 class _CommonBackend(Protocol):

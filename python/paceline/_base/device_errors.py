@@ -67,7 +67,9 @@ def exit_after(
     text = find(error)
     if not text:
         return
-    environment.library().paceline_device_failed(to_agent, text.encode(errors="replace"), training, *part)
+    from paceline import _worker
+
+    _worker.report_device_failure(to_agent, text.encode(errors="replace"), training, *part)
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(Exception):  # The script may have closed or replaced it.
             stream.flush()

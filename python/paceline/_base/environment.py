@@ -1,11 +1,9 @@
-"""What `paceline run` tells a script, the worker's library, and the program. This module does not need PyTorch."""
+"""What `paceline run` tells a script, and where the program is. This module does not need PyTorch."""
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import dataclasses
-import functools
 import json
 import os
 import pathlib
@@ -16,21 +14,6 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from paceline.errors import InvalidArgument, NotFound, Unavailable
-
-# The keys are the results of `type_name` in paceline/python_bridge/interface.cc.
-C_TYPES: dict[str, type | None] = {
-    "void": None,
-    "int": ctypes.c_int,
-    "uint32": ctypes.c_uint32,
-    "uint64": ctypes.c_uint64,
-    "float": ctypes.c_float,
-    "double": ctypes.c_double,
-    "char*": ctypes.c_char_p,
-    "void*": ctypes.c_void_p,
-    "int*": ctypes.POINTER(ctypes.c_int),
-    "uint64*": ctypes.POINTER(ctypes.c_uint64),
-    "double*": ctypes.POINTER(ctypes.c_double),
-}
 
 LONGEST_NAME = 64  # Characters of a machine's name that a run keeps.
 
@@ -75,8 +58,8 @@ class Settings:
         """Whether this worker prints and saves. If the main worker's machine is lost, the run chooses another one."""
         if _ask_is_main and self is settings:
             answer = _ask_is_main()
-            if answer >= 0:
-                return answer == 1
+            if answer is not None:
+                return answer
         return self.rank == 0 if self.is_main is None else self.is_main
 
     @property
@@ -138,7 +121,7 @@ def _pipe(descriptor: int, path: str, mode: int) -> int:
 # The variable is removed, so that child processes do not act as workers.
 _text = os.environ.pop("PACELINE_WORKER", "")
 settings: Settings | None = Settings.parse(_text) if _text else None
-_ask_is_main: Callable[[], int] | None = None
+_ask_is_main: Callable[[], bool | None] | None = None
 
 
 def claim_worker() -> None:
@@ -147,10 +130,12 @@ def claim_worker() -> None:
 
 
 def follow_main_worker() -> None:
-    """The worker has joined its run, so the library knows from now on whether it is the main one."""
+    """The worker has joined its run, so it knows from now on whether it is the main one."""
+    from paceline import _worker
+
     global _ask_is_main
     claim_worker()
-    _ask_is_main = library().paceline_is_main
+    _ask_is_main = _worker.is_main
 
 
 def program() -> str:
@@ -182,21 +167,8 @@ def variables(**more: str) -> dict[str, str]:
     return kept | {"PACELINE_PYTHON": sys.executable} | more
 
 
-@functools.cache
-def library() -> ctypes.CDLL:
-    """Loads the worker's library, and gives each function the signature that the library states for it."""
-    loaded = ctypes.CDLL(str(pathlib.Path(__file__).parents[1] / "libpaceline_worker.so"))
-    loaded.paceline_interface.restype = ctypes.c_char_p
-    for name, signature in json.loads(loaded.paceline_interface())["functions"].items():
-        function = getattr(loaded, name)
-        function.restype = C_TYPES[signature["result"]]
-        function.argtypes = [C_TYPES[argument] for argument in signature["arguments"]]
-    return loaded
-
-
 def ask_for_status(run: Settings) -> dict[str, Any]:
     """Returns what `paceline status --json` prints."""
-    text = ctypes.create_string_buffer(1 << 20)
-    if library().paceline_status(os.fsencode(run.status), text, len(text)):
-        raise Unavailable(text.value.decode(errors="replace"))
-    return cast("dict[str, Any]", json.loads(text.value))
+    from paceline import _worker
+
+    return cast("dict[str, Any]", json.loads(_worker.status(run.status)))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import ctypes
 import logging
 import os
 import re
@@ -13,8 +12,12 @@ import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
+from typing import TYPE_CHECKING
 
 from paceline import _patches
+
+if TYPE_CHECKING:
+    from paceline._worker import Stop
 
 logger = logging.getLogger("paceline")
 
@@ -90,22 +93,17 @@ def watch_exit_code() -> None:
     _patches.EXIT.wrap(sys, "exit", exit_with)
 
 
-def ending(is_main: bool, ask: Callable[..., int]) -> BaseException:
-    """Logs why the run has ended for this worker, and returns the exception that ends the script.
-
-    `ask` is the library's `ending`.
-    """
-    why, run_code = ctypes.create_string_buffer(1000), ctypes.c_int()
-    if code := ask(why, len(why), run_code):
-        of_run = "the run has stopped" if run_code.value in (_INTERRUPTED, _TERMINATED) else "the run has ended"
-        what = "this worker ends" if code == _TERMINATED or run_code.value < 0 else of_run
-        logger.warning(
-            "paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", why.value.decode(errors="replace"))
-        )
+def ending(is_main: bool, stop: Stop) -> BaseException:
+    """Logs why the run has ended for this worker, and returns the exception that ends the script."""
+    code, run_code = stop.exit_code, stop.run_exit_code
+    if code:
+        of_run = "the run has stopped" if run_code in (_INTERRUPTED, _TERMINATED) else "the run has ended"
+        what = "this worker ends" if code == _TERMINATED or run_code is None else of_run
+        logger.warning("paceline: %s: %s", what, re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", stop.why[:1000]))
     # With the exit code 0, the script would seem to have reached its end.
-    if run_code.value == _TERMINATED and is_main:
+    if run_code == _TERMINATED and is_main:
         return Preempted(_TERMINATED) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
-    return _Interrupted(_INTERRUPTED) if run_code.value == _INTERRUPTED and is_main else SystemExit(code)
+    return _Interrupted(_INTERRUPTED) if run_code == _INTERRUPTED and is_main else SystemExit(code)
 
 
 def at_exit(finish: Callable[[BaseException | None], None]) -> None:

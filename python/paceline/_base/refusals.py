@@ -27,7 +27,9 @@ def install(settings: environment.Settings) -> None:
         if not isinstance(error, Error) or os.getpid() != process:
             return original(kind, error, trace)
         text = f"{_place_in_script(trace)}{error}"
-        environment.library().paceline_refuse(to_agent, text.encode(errors="replace"))
+        from paceline import _worker
+
+        _worker.report_refusal(to_agent, text.encode(errors="replace"))
         if not settings.is_main_now:  # This goes to the worker's log. The news of its end quotes the last line.
             print(f"{text}\nPaceline has refused the script", file=sys.stderr)
 

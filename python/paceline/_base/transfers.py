@@ -7,7 +7,6 @@ host has seen the script's stream reach it, and the script goes on after the hos
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import functools
 import os
 import time
@@ -39,10 +38,6 @@ def _side_stream(device: torch.device) -> torch.Stream:
 def is_plain(tensor: torch.Tensor) -> bool:
     """Says whether the tensor is an array of float32 in the host's memory."""
     return tensor.is_cpu and tensor.dtype is torch.float32 and not tensor.is_sparse and tensor.is_contiguous()
-
-
-def floats_at(address: int, count: int) -> torch.Tensor:
-    return torch.frombuffer((ctypes.c_float * count).from_address(address), dtype=torch.float32)
 
 
 def spare_bytes(device: torch.device) -> int:

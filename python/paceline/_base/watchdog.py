@@ -12,19 +12,24 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from paceline._base.clock import clock
-from paceline._base.environment import Settings, library
+from paceline._base.environment import Settings
+from paceline._worker import Activity, Watchdog
 
 T = TypeVar("T")
 
 _END = object()
-_LOADING = 1  # Value of protocol::ScriptActivity::Kind.
 
-_mark: Callable[[int], int] = int  # It does nothing outside a worker's own process.
+
+def _ignore(activity: Activity) -> Activity:
+    return activity
+
+
+_mark: Callable[[Activity], Activity] = _ignore  # It does nothing outside a worker's own process.
 
 
 def load(read: Callable[..., T], *arguments: object) -> T:
     """Marks the wait for one batch on the script's thread. A nested call begins the wait anew."""
-    activity, was_overhead = _mark(_LOADING), clock.switch(False)
+    activity, was_overhead = _mark(Activity.LOADING), clock.switch(False)
     try:
         return read(*arguments)
     finally:
@@ -41,6 +46,7 @@ def watched(batches: Iterator[T]) -> Iterator[T]:
 def start(settings: Settings, give_replica: Callable[[], object]) -> None:
     """Starts the thread that waits for the run's interrupts. It calls `give_replica` before the process ends."""
     global _mark
+    watchdog = Watchdog.instance()
     try:
         log = os.open(
             os.path.join(settings.folder_now(), "logs", f"worker-{settings.rank}.log"), os.O_WRONLY | os.O_APPEND
@@ -51,22 +57,22 @@ def start(settings: Settings, give_replica: Callable[[], object]) -> None:
     def rescue() -> None:
         restarts = False
         while not restarts:
-            restarts = library().paceline_watchdog_await_interrupt()
+            restarts = watchdog.await_interrupt()
             faulthandler.dump_traceback(log)
-            library().paceline_watchdog_stacks_are_logged()
+            watchdog.stacks_are_logged()
         try:
             # The script may hang with the stream's lock.
             threading.Thread(target=sys.stdout.flush, daemon=True).start()
             give_replica()
         finally:
-            library().paceline_watchdog_release()
+            watchdog.release()
 
-    faulthandler.register(library().paceline_watchdog_stack_signal(), log)
+    faulthandler.register(watchdog.stack_signal(), log)
     os.register_at_fork(after_in_child=_stop_marking)
     threading.Thread(target=rescue, name="paceline-watchdog", daemon=True).start()
-    _mark = library().paceline_watchdog_mark
+    _mark = watchdog.mark
 
 
 def _stop_marking() -> None:
     global _mark
-    _mark = int
+    _mark = _ignore

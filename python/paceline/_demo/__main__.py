@@ -73,7 +73,7 @@ def main(request: Request) -> None:
             f"the demo needs PyTorch, and {sys.executable} lacks it",
             "activate your environment, or type: pip install torch",
         )
-    if not (Path(__file__).parents[1] / "libpaceline_worker.so").exists():
+    if not importlib.util.find_spec("paceline._worker"):
         raise NotFound("this build cannot train scripts", "type `make build`, and use build/release/bin/paceline")
     _say(_conditions(request, data))
     if not os.access(".", os.W_OK):

@@ -19,8 +19,8 @@ def is_adam(optimizer: object) -> bool:
 
 
 def other_options(optimizer: Any) -> list[str]:
-    """Returns the names of the options that change the update, such as `percentile_clipping` or a rate for a single
-    parameter.
+    """Returns the names of the options that change the update, such as `percentile_clipping` or a learning rate for a
+    single parameter.
     """
     optimizer.check_overrides()
     return [
@@ -42,9 +42,9 @@ def own_state(plain: dict[str, torch.Tensor]) -> dict[str, object]:
     return {"step": round(plain["step"].item()), "state1": plain["exp_avg"], "state2": plain["exp_avg_sq"]}
 
 
-def _moment(state: dict[str, Any], number: int) -> torch.Tensor:
+def _moment(state: dict[str, torch.Tensor], number: int) -> torch.Tensor:
     """In 8 bits, each byte selects an entry of a table. Each block of 2^k bytes has its own scale."""
-    stored: torch.Tensor = state[f"state{number}"].cpu()
+    stored = state[f"state{number}"].cpu()
     if stored.dtype != torch.uint8:
         return stored
     table, scales = (

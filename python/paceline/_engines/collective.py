@@ -1,4 +1,4 @@
-"""All-reduces the gradients of exact steps through torch.distributed.
+"""All-reduces the gradients of synchronous steps through torch.distributed.
 
 The coordinator still decides whether a sum counts.
 """
@@ -19,9 +19,9 @@ from paceline._state.bulk import positions_by
 from paceline._state.norms import Norm
 from paceline._state.tensors import FlatModel, FlatView
 
-# Numbers in one all-reduce, of a large and of a small model. All workers cut alike, whenever their gradients are
+# Values in one all-reduce, of a large and of a small model. All workers cut alike, whenever their gradients are
 # ready.
-_SEGMENT, _LEAST_SEGMENT = 1 << 21, 1 << 18
+_MAX_SEGMENT, _MIN_SEGMENT = 1 << 21, 1 << 18
 
 
 class Engine(Exchange, Protocol):
@@ -80,7 +80,8 @@ class CollectiveExchange:
     The workers first add up their weights, and then send their shares of the mean. So no sum overflows in 16 bits, and
     no division follows the last all-reduce.
 
-    Invariant: the backend writes only to that copy, and nobody reads it without a commit. Any other outcome ends the group.
+    Invariant: the backend writes only to that copy, and nobody reads it without a commit. Any other outcome ends the
+    group.
     """
 
     def __init__(self, engine: Engine, group: Group, model: FlatModel, device: torch.device, is_scaled: bool) -> None:
@@ -125,7 +126,7 @@ class CollectiveExchange:
 
     def _cut(self, model: FlatModel) -> Iterator[tuple[int, torch.Tensor]]:
         """Yields each segment, after the offset at which it is ready."""
-        size = min(_SEGMENT, max(_LEAST_SEGMENT, model.size // 8))
+        size = min(_MAX_SEGMENT, max(_MIN_SEGMENT, model.size // 8))
         for part in self.flat.parts.values():
             for end in range(len(part.vector), 0, -size):
                 begin = max(0, end - size)
@@ -145,22 +146,33 @@ class CollectiveExchange:
         """Starts what is queued. Returns about how many sums this worker lacks, and 0 only if it has all."""
         group = self._group
         try:
-            if group.backend and self._totals is None:
-                own = torch.tensor([self._weight, self._checksum, 1], dtype=torch.float64, device="cpu")
-                self._totals = own.to(self.vector.device, non_blocking=True)
-                group.calls.append(group.backend.allreduce([self._totals]))
-            if group.backend and self._totals is not None and self._share is None and group.is_idle():
-                total, checksums, workers = self._totals.tolist()
-                if checksums != workers * self._checksum or not self._has_same_types():
-                    raise RuntimeError("the workers' gradients have different types")
-                self._share = self._weight / total if total else 0.0
-            while group.backend and self._share is not None and self._queued:
-                values = self._queued.pop(0)
-                group.calls.append(
-                    group.backend.allreduce([values.mul_(self._share) if self._share else values.zero_()])
-                )
-            if group.backend and not self._queued and group.is_idle():
+            if self._start_calls():
                 return 0
         except RuntimeError as error:
             group.fail(error)
         return max(1, len(group.calls))
+
+    def _start_calls(self) -> bool:
+        """Goes as far as it can without waiting. Returns True if all sums have arrived."""
+        group, backend = self._group, self._group.backend
+        if not backend:  # The group still forms, or has failed.
+            return False
+        if self._totals is None:
+            own = torch.tensor([self._weight, self._checksum, 1], dtype=torch.float64, device="cpu")
+            self._totals = own.to(self.vector.device, non_blocking=True)
+            group.calls.append(backend.allreduce([self._totals]))
+        if self._share is None and group.is_idle():
+            self._share = self._own_share(self._totals)
+        while group.backend and self._share is not None and self._queued:
+            values = self._queued.pop(0)
+            weighted = values.mul_(self._share) if self._share else values.zero_()
+            group.calls.append(backend.allreduce([weighted]))
+        is_all_started = group.backend is not None and not self._queued
+        return is_all_started and group.is_idle()
+
+    def _own_share(self, totals: torch.Tensor) -> float:
+        """Returns this worker's share of the mean, from the sums of all workers' weights and checksums."""
+        total_weight, checksums, workers = totals.tolist()
+        if checksums != workers * self._checksum or not self._has_same_types():
+            raise RuntimeError("the workers' gradients have different types")
+        return float(self._weight / total_weight) if total_weight else 0.0

@@ -13,11 +13,14 @@ import pathlib
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 import torch
 
 from paceline import _compat
+
+if TYPE_CHECKING:
+    from torch._C._distributed_c10d import Store, Work
 
 _distributed: Any = torch.distributed  # Its classes depend on the build.
 _BACKENDS = {"cuda": "NCCL", "xpu": "XCCL"}
@@ -29,6 +32,12 @@ _DIAL_SECONDS = 3
 _POLL_SECONDS = 0.002
 _ABORT_SECONDS = 30  # A thread that returns from an abort while Python exits would crash the process.
 _LOOPBACK = "127.0.0.1"
+
+
+class Communicator(Protocol):
+    """The part of a backend of torch.distributed that the exchange calls."""
+
+    def allreduce(self, tensors: list[torch.Tensor], /) -> Work: ...
 
 
 class Invitation(NamedTuple):
@@ -68,21 +77,21 @@ def _is_built(backend: str) -> bool:
     return bool(_distributed.is_available() and _distributed.is_backend_available(backend.lower()))
 
 
-def _device_backend(own: Invitation, store: Any, device: torch.device) -> Any:
+def _device_backend(own: Invitation, store: Store, device: torch.device) -> Communicator:
     """Constructs the public class that `init_process_group` would choose.
 
     That function and `new_group` need the process's default group. It belongs to the script, whose samplers and
     frameworks read its size.
     """
     if own.backend != "NCCL" or not _uses_nccl2():
-        return getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size)
+        return cast(Communicator, getattr(_distributed, f"ProcessGroup{own.backend}")(store, own.rank, own.size))
     # This class connects in its constructor, so `Group._abort` has no object yet. `lazy_init` would not help, because
     # `abort` sees only a communicator that has connected. But PyTorch aborts a non-blocking communicator itself, if it
     # has not connected in time.
     options = _compat.non_blocking_nccl_options(_CONNECT_TIMEOUT)
     backend = _distributed.ProcessGroupNCCL2(store, own.rank, own.size, options, device)
     backend.set_timeout(_TIMEOUT)
-    return backend
+    return cast(Communicator, backend)
 
 
 def _uses_nccl2() -> bool:
@@ -121,12 +130,12 @@ class Group:
         on_failed: Callable[[str], object],
     ):
         self.device = device
-        self.backend: Any = None
-        self.calls: list[Any] = []  # All-reduces that have not ended.
+        self.backend: Communicator | None = None
+        self.calls: list[Work] = []  # All-reduces that have not ended.
         self.has_outcome: Callable[[], bool] = lambda: False
         self._own, self._invitation = first, invitation
         self._on_store, self._on_formed, self._on_failed = on_store, on_formed, on_failed
-        self._formed: Any = None
+        self._formed: Communicator | None = None
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._live, name="paceline-group", daemon=True)
         self._thread.start()
@@ -151,10 +160,7 @@ class Group:
         former = threading.Thread(target=self._try_to_form, name="paceline-group-form", daemon=True)
         former.start()
         if self._own.backend != "Gloo":
-            # A kernel that waits for a lost peer can block the script inside CUDA, so that it never calls `close`.
-            while not self._closed.wait(100 * _POLL_SECONDS) and self._invitation().id == self._own.id:
-                if any(self.has_outcome() and not call.is_completed() for call in self.calls[-1:] if self.backend):
-                    break
+            self._await_end()
             while former.is_alive():  # An abort misses a communicator that does not exist yet.
                 self._abort()
                 former.join(100 * _POLL_SECONDS)
@@ -167,6 +173,20 @@ class Group:
             threading.Event().wait(10 * _POLL_SECONDS)
         self.backend, self._formed, self.calls = None, None, []
         atexit.unregister(self._leave)
+
+    def _await_end(self) -> None:
+        """A kernel that waits for a lost peer can block the script inside CUDA, so that it never calls `close`."""
+        while not self._closed.wait(100 * _POLL_SECONDS):
+            is_replaced = self._invitation().id != self._own.id
+            if is_replaced or self._has_abandoned_call():
+                return
+
+    def _has_abandoned_call(self) -> bool:
+        """Says whether the run has ended the exchange, while its last all-reduce is still open."""
+        last_calls = self.calls[-1:]  # A slice is safe while the script's thread empties the list.
+        if not last_calls or not self.backend:
+            return False
+        return self.has_outcome() and not last_calls[0].is_completed()
 
     def _abort(self) -> None:
         if self._formed:
@@ -212,7 +232,7 @@ class Group:
             self.backend = self._formed
             self._on_formed()
 
-    def _open_store(self) -> tuple[Any, str]:
+    def _open_store(self) -> tuple[Store, str]:
         if self._own.is_local or not socket.has_dualstack_ipv6():
             listener = socket.create_server((_LOOPBACK if self._own.is_local else "", 0))
         else:
@@ -224,12 +244,17 @@ class Group:
         self._on_store(port)
         return store, _LOOPBACK
 
-    def _dial_store(self) -> tuple[Any, str]:
+    def _dial_store(self) -> tuple[Store, str]:
         """Also returns this machine's address on the way there.
 
         Members on the store's machine learn theirs from the others.
         """
-        self._await(lambda: (new := self._invitation()).id == self._own.id and new.port)
+
+        def has_address() -> bool:
+            invitation = self._invitation()
+            return invitation.id == self._own.id and invitation.port != 0
+
+        self._await(has_address)
         newest = self._invitation()
         hosts, port = newest.hosts, newest.port
         for host in [_LOOPBACK] if self._own.is_local else hosts:

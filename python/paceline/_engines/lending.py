@@ -5,20 +5,21 @@ paceline/lockstep/exchange/gradient.h says what the worker does with the pointer
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import Sequence
 
 import torch
+from torch.utils.dlpack import to_dlpack
 
 from paceline._base import transfers
 from paceline._state.tensors import SMALL, FlatModel, FlatView
+from paceline._worker import LockstepWorker
 
 
 class LendingView(FlatView):
     """The worker's vector. It holds neither a lent gradient nor its mean, so read a mean with `values` or `store`."""
 
-    def __init__(self, library: ctypes.CDLL, model: FlatModel, vector: torch.Tensor) -> None:
-        self._library, self._header = library, len(model.names) + 1
+    def __init__(self, worker: LockstepWorker, model: FlatModel, vector: torch.Tensor) -> None:
+        self._worker, self._header = worker, len(model.names) + 1
         super().__init__(model.shapes, vector[self._header :])
         parameters = enumerate(model.parameters, model.buffer_count)
         self._large = {index for index, parameter in parameters if parameter.is_cpu and parameter.numel() > SMALL}
@@ -43,8 +44,9 @@ class LendingView(FlatView):
         others = list(tensors)
         for index in self._means.intersection(bucket):
             position = bucket.index(index)
-            if (tensor := others[position]) is not None and self._suits(index, tensor, scale):
-                self._library.paceline_lockstep_read_mean(*self._place(index, tensor))
+            tensor = others[position]
+            if tensor is not None and self._suits(index, tensor, scale):
+                self._read_mean(index, tensor)
                 torch.autograd.graph.increment_version(tensor)
                 others[position] = None
             elif tensor is not None:
@@ -53,22 +55,20 @@ class LendingView(FlatView):
 
     def values(self, index: int) -> torch.Tensor:
         if index in self._means:
-            self._library.paceline_lockstep_read_mean(*self._place(index, self.views[index]))
+            self._read_mean(index, self.views[index])
         return self.views[index]
 
     def _lend(self, index: int, tensor: torch.Tensor | None, scale: float) -> bool:
-        if (
-            tensor is not None
-            and self._suits(index, tensor, scale)
-            and self._library.paceline_lockstep_lend(*self._place(index, tensor))
-        ):
+        if tensor is None or not self._suits(index, tensor, scale):
+            return False
+        is_lent = self._worker.lend(self._header + self.offsets[index], to_dlpack(tensor))
+        if is_lent:
             self._lent[index] = tensor.detach()
-            return True
-        return False
+        return is_lent
 
     def _suits(self, index: int, tensor: torch.Tensor, scale: float) -> bool:
         is_plain = type(tensor) is torch.Tensor and transfers.is_plain(tensor)
         return is_plain and scale == 1 and tensor.shape == self.views[index].shape
 
-    def _place(self, index: int, tensor: torch.Tensor) -> tuple[int, int, int]:
-        return self._header + self.offsets[index], tensor.data_ptr(), tensor.numel()
+    def _read_mean(self, index: int, out: torch.Tensor) -> None:
+        self._worker.read_mean(self._header + self.offsets[index], to_dlpack(out))

@@ -1,4 +1,4 @@
-"""The back end of the parameter server. It calls the functions of paceline/python_bridge/policy.h.
+"""The back end of the parameter server. It drives a `PolicyWorker` (python/worker/bind_policy.cc).
 
 The run hands out the positions of one stream. Each step of the script has the same number of them, which is 1 for
 whole batches.
@@ -7,9 +7,7 @@ whole batches.
 from __future__ import annotations
 
 import base64
-import ctypes
 import dataclasses
-import enum
 import functools
 import io
 import itertools
@@ -18,37 +16,33 @@ import math
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from ctypes import c_uint64, c_void_p
-from typing import Any, Literal
+from typing import Literal, cast
 
 import torch
+from torch.utils.dlpack import to_dlpack
 
 from paceline._base import advice, process, saving, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.clock import clock
-from paceline._base.environment import Settings, library
+from paceline._base.environment import Settings
 from paceline._data.order import Order
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
-from paceline._engines.server_optimizer import ServerOptimizer
+from paceline._engines.server_optimizer import GroupOptions, ServerOptimizer
 from paceline._engines.stopwatch import Stopwatch
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state import state
 from paceline._state.replica import Replica
 from paceline._state.tensors import FlatModel, chunks_of, crossing_type
+from paceline._worker import Answer, Hyperparameters, PolicyWorker
 from paceline.errors import InvalidArgument
 
-_MAX_SHARDS = 1000  # cluster.servers has the same limit.
 _MAX_POSITIONS = 2**24  # core::BatchSplit has the same limit.
-_MAX_START = 16384  # Bytes of a text in a message.
 _MAX_FINDING = 500  # Characters. protocol::Finding allows 2000 bytes.
 _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 _FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
-
-# Values of paceline/python_bridge/exchange.h.
-_Answer = enum.IntEnum("_Answer", "WAIT TRAIN RETURN READ WRITE OVER HOLD STATE", start=0)
 
 
 def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
@@ -92,7 +86,8 @@ def _check_repeatable(replica: Replica) -> None:
 
 def _shuffling_text(order: object) -> str:
     """Returns the states from which the script shuffles. Without them, the run's seed decides the order."""
-    if not isinstance(order, Order) or not (states := order.shuffling_states()):
+    states = order.shuffling_states() if isinstance(order, Order) else None
+    if not states:
         return ""
     file = io.BytesIO()
     state.pack(states, lambda _: file)
@@ -119,12 +114,11 @@ class PolicyBackend:
         if settings.code:
             _check_repeatable(replica)
         check_wrappers(replica)
-        self._library = library()
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
         self._step_positions = enrollment.units if 2 * enrollment.least <= enrollment.units <= _MAX_POSITIONS else 1
-        self._batch = (c_uint64 * 2)()  # First position and count of what the run gives this worker now.
+        self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._stopwatch = Stopwatch()
         self._timing_due = 0.0  # Age of the training at which the run gets the next times.
         self._is_in_loop = False  # Whether the last answer to the script was a part.
@@ -137,67 +131,95 @@ class PolicyBackend:
         self._has_unreported_end = False
         self._is_over = False
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
-        report_difference = functools.partial(self.report, Effect.DIFFERENCE)
-        self._push = Push(self._library, replica, report_difference, overlaps=not settings.code)
-        self._push.take_over_clipping()
-        self._guard = WeightGuard(replica.model, self._library.paceline_policy_read, report_difference)
         self._own_weights = replica.model.sample(2)
-        self._state = PolicyState(self._library, settings, replica, self._servers, self._fetch_optimizer)
-        self._report_unchecked = functools.cache(self._library.paceline_policy_report_unchecked)
-        progress = replica.progress
-        self._last_step = progress.run_start + enrollment.last_step if enrollment.last_step else 0
-        self._join(settings)
+        self._last_step = replica.progress.run_start + enrollment.last_step if enrollment.last_step else 0
+        self._worker = self._join(settings)
+        process.at_exit(lambda _: self._worker.leave())  # Its thread must end even if `finish` is never called.
+        report_difference = functools.partial(self.report, Effect.DIFFERENCE)
+        self._push = Push(self._worker, replica, report_difference, overlaps=not settings.code)
+        self._push.take_over_clipping()
+        self._guard = WeightGuard(replica.model, self._read_sent, report_difference)
+        self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
+        self._report_unchecked = functools.cache(self._worker.report_unchecked)
         if text := self._servers.substitution:
             report_difference("optimizer", text)
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         answer = self._await_position(until)
         # The model has exact weights between two batches, but a code needs the same weights on all workers.
-        if answer == _Answer.HOLD:
+        if answer is Answer.HOLD:
             self._guard.compare()
-            self._library.paceline_policy_done()
+            self._worker.done()
             answer = self._await_position(until)
-        self._end_lap(stays_in_loop=answer == _Answer.TRAIN)
-        progress, part = self._replica.progress, self._part(*self._batch)
+        self._end_lap(stays_in_loop=answer is Answer.TRAIN)
         if not self._has_position:
             self._has_position = True
             self._adopt_start()
-            self._is_restored |= self._state.begin()
-        last_step = self._last_step or self._replica.last_scheduled_step
-        reached = min(part.step, last_step - progress.run_start) if last_step else part.step
+            if self._state.begin():
+                self._is_restored = True
+        part = self._part(*self._batch)
         if self._is_restored:
             self._is_restored = False
-            return Pause(Reason.RESTORED, reached)
-        if answer == _Answer.TRAIN:
-            # A part without samples moves the schedulers too, and pushes no rate.
-            if part.step >= progress.step - progress.run_start:
-                self._replica.skip_to(progress.run_start + part.step)
-                self._replica.step_groups = self._servers.hyperparameters()
-            self._push.begin()
-            return self._assignment(part, progress.step - progress.run_start)
-        if self._settings.is_main_now and self._trained_epoch == epoch:
+            return Pause(Reason.RESTORED, self._reached_step(part))
+        if answer is Answer.TRAIN:
+            return self._begin_part(part)
+        return self._leave_epoch(epoch, until, part)
+
+    def _final_step(self) -> int | None:
+        """Returns the step at which the training ends, counted from the run's start, or None if that is unknown."""
+        last_step = self._last_step or self._replica.last_scheduled_step
+        return last_step - self._replica.progress.run_start if last_step else None
+
+    def _reached_step(self, part: Part) -> int:
+        """The stream of parts goes on after the training's end."""
+        final_step = self._final_step()
+        return part.step if final_step is None else min(part.step, final_step)
+
+    def _begin_part(self, part: Part) -> Assignment:
+        progress = self._replica.progress
+        # A part without samples moves the schedulers too, and pushes no learning rate.
+        if part.step >= progress.step - progress.run_start:
+            self._replica.skip_to(progress.run_start + part.step)
+            self._note_hyperparameters()
+        self._push.begin()
+        return self._assignment(part, progress.step - progress.run_start)
+
+    def _leave_epoch(self, epoch: int, until: int, part: Part) -> Pause:
+        """The next part belongs to a later epoch. Decides whether the script may treat its own epoch as complete."""
+        reached = self._reached_step(part)
+        has_trained_this_epoch = self._trained_epoch == epoch
+        if self._settings.is_main_now and has_trained_this_epoch:
             self._state.offer()
-        # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
-        is_at_end = self._settings.is_main_now or progress.run_start + reached == last_step
-        if steps := self._enrollment.epoch_steps:
-            ahead = (progress.run_start + reached - is_at_end - progress.epoch_start) // steps
-        else:  # The script must read each epoch to find its end.
-            ahead = int(reached - is_at_end >= until)
-        if self._trained_epoch == epoch or ahead <= (self._trained_epoch is not None):
+        if has_trained_this_epoch:
             return Pause(Reason.COMPLETE, until)
-        return Pause(Reason.BEHIND, reached, progress.epoch + ahead)
+        epochs_behind = self._epochs_behind(reached, until)
+        # A worker that has trained before has only missed this epoch's batches, so the run may be in the next one.
+        is_new_worker = self._trained_epoch is None
+        tolerated_epochs = 0 if is_new_worker else 1
+        if epochs_behind <= tolerated_epochs:
+            return Pause(Reason.COMPLETE, until)
+        return Pause(Reason.BEHIND, reached, self._replica.progress.epoch + epochs_behind)
+
+    def _epochs_behind(self, reached: int, until: int) -> int:
+        """Returns the number of epochs by which the script is behind the run."""
+        progress = self._replica.progress
+        # At an epoch's first position the main worker has the model of the epoch before, and may save it as that.
+        # The same holds for all workers at the training's end.
+        counts_previous_step = self._settings.is_main_now or reached == self._final_step()
+        step = reached - 1 if counts_previous_step else reached
+        if not self._enrollment.epoch_steps:  # The script must read each epoch to find its end.
+            return 1 if step >= until else 0
+        return (progress.run_start + step - progress.epoch_start) // self._enrollment.epoch_steps
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
         if self._settings.code:  # The lease also has the partitions of other workers.
             return
-        last, most = after.parts[0], self._enrollment.reads_ahead + 2
-        # It leases one step at a time, in the order of the ranks.
+        last, max_batches = after.parts[0], self._enrollment.reads_ahead + 2
+        # BSP leases one step at a time, in the order of the ranks.
         if self._settings.policy == "bsp" and self._step_positions > 1:
             yield from (self._assignment(last._replace(step=step)) for step in itertools.count(last.step + 1))
-        batches = (c_uint64 * (2 * most))()
         while True:  # The run leases more batches while the loader reads.
-            numbers = [*self._batch, *batches[: 2 * self._library.paceline_policy_upcoming(batches, most)]]
-            known = list(map(self._part, numbers[::2], numbers[1::2]))
+            known = [self._part(*batch) for batch in [self._batch, *self._worker.upcoming(max_batches)]]
             if last not in known[:-1]:
                 return
             last = known[known.index(last) + 1]
@@ -213,9 +235,9 @@ class PolicyBackend:
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step.
-            self._library.paceline_policy_report(kind.encode(), text.encode())
+            self._worker.report_difference(kind, text)
         elif effect is Effect.UNCHECKED:
-            self._report_unchecked(kind.encode(), text[:_MAX_FINDING].encode())
+            self._report_unchecked(kind, text[:_MAX_FINDING])
         elif effect is Effect.NOTE:
             self._warn(text)
 
@@ -225,20 +247,20 @@ class PolicyBackend:
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
     def drain(self) -> None:
-        self._library.paceline_policy_drain()
+        self._worker.drain()
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
         try:
             if not self._is_over:
                 self._state.end(has_failed, self._enrollment.epoch_steps)
-                self._ask(lambda: self._library.paceline_policy_finish(has_failed))
+                self._ask(lambda: self._worker.finish(has_failed))
         finally:
-            self._library.paceline_policy_leave()
+            self._worker.leave()
 
     def abandon(self) -> None:
-        self._library.paceline_policy_leave()
+        self._worker.leave()
 
-    def _join(self, settings: Settings) -> None:
+    def _join(self, settings: Settings) -> PolicyWorker:
         model, progress, servers = self._replica.model, self._replica.progress, self._servers
         vectors, scalars = servers.hand_over()
         description = dataclasses.asdict(settings) | {
@@ -259,49 +281,59 @@ class PolicyBackend:
                 "shuffling": _shuffling_text(self._replica.order),
                 "batching": self._enrollment.batching,
             },
-            "optimizers": servers.configs,
             "scalars": scalars,
             "profile": self._enrollment.profile,
             "weight_bytes": self._enrollment.weight_bytes,
             "training_bytes": 0,  # The servers hold the optimizer's state.
         }
-        problem = ctypes.create_string_buffer(1000)
-        if self._library.paceline_policy_join(
-            json.dumps(description).encode(), vectors.data_ptr(), vectors.numel(), problem, len(problem)
-        ):
-            raise InvalidArgument(problem.value.decode(errors="replace"))
+        groups = [Hyperparameters(**config) for config in servers.configs]
+        return PolicyWorker.join(json.dumps(description), groups, to_dlpack(vectors))
 
     def _adopt_start(self) -> None:
         """The stream begins where the run's first script began.
 
         This script may have begun elsewhere, from a file of its own.
         """
-        text = ctypes.create_string_buffer(_MAX_START + 1)
-        self._library.paceline_policy_start(text, len(text))
+        step, epoch, epoch_step = self._read_start()
+        progress, epoch_steps = self._replica.progress, self._enrollment.epoch_steps
+        if not epoch_steps:
+            self._adopt_start_of_unsized_epochs(step, epoch)
+            return
+        epoch_start = step - epoch_step + (progress.epoch - epoch) * epoch_steps
+        if step == progress.run_start and epoch_start == progress.epoch_start:
+            return
+        # Such a script's schedulers have counted the steps of the earlier epochs.
+        has_resumed_by_epoch_only = progress.step == step and progress.epoch != epoch
+        if has_resumed_by_epoch_only:
+            progress.step = progress.updates = epoch_start
+        progress.run_start = step
+        progress.epoch_start = epoch_start
+        self._is_restored = True
+
+    def _adopt_start_of_unsized_epochs(self, step: int, epoch: int) -> None:
+        progress = self._replica.progress
+        if step != progress.run_start:
+            progress.run_start = step
+            self._is_restored = True
+        knows_own_epoch = progress.epoch_start != 0
+        if not knows_own_epoch and epoch != progress.epoch:
+            progress.epoch = epoch
+            self._is_restored = True
+
+    def _read_start(self) -> tuple[int, int, int]:
+        """Adopts the first script's shuffling. Returns its first step, its epoch, and its step within that epoch."""
+        text, order = self._worker.start(), self._replica.order
         try:
-            start = json.loads(text.value)
+            start = json.loads(text)
             step, epoch, epoch_step = int(start["step"]), int(start["epoch"]), int(start.get("epoch_step", 0))
-            if isinstance(order := self._replica.order, Order) and start.get("shuffling"):
-                order.share(
-                    epoch, state.load(state.unpack(io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"])))))
-                )
+            if isinstance(order, Order) and start.get("shuffling"):
+                packed = io.BytesIO(zlib.decompress(base64.b64decode(start["shuffling"])))
+                order.share(epoch, state.load(state.unpack(packed)))
         except Exception:  # Bytes from a peer can make the parsers raise anything.
             raise InvalidArgument(
-                f"the run has begun at {text.value!r:.80}",
-                "use the same script and version of Paceline on all machines",
+                f"the run has begun at {text!r:.80}", "use the same script and version of Paceline on all machines"
             ) from None
-        progress = self._replica.progress
-        if not self._enrollment.epoch_steps:
-            self._is_restored |= step != progress.run_start or (not progress.epoch_start and epoch != progress.epoch)
-            progress.run_start, progress.epoch = step, progress.epoch if progress.epoch_start else epoch
-            return
-        epoch_start = step - epoch_step + (progress.epoch - epoch) * self._enrollment.epoch_steps
-        if (step, epoch_start) != (progress.run_start, progress.epoch_start):
-            # The script has resumed by its epoch alone, and its schedulers have counted the steps of the earlier
-            # epochs.
-            if progress.step == step and progress.epoch != epoch:
-                progress.step = progress.updates = epoch_start
-            progress.run_start, progress.epoch_start, self._is_restored = step, epoch_start, True
+        return step, epoch, epoch_step
 
     def _part(self, position: int, count: int) -> Part:
         step, begin = divmod(position, self._step_positions)
@@ -318,31 +350,36 @@ class PolicyBackend:
         self._guard.check()
         self._is_pushed = True
         self._stopwatch.add_part(clock.take(), self._batch[1] / self._step_positions)
-        if not (is_extra and self._replica.step_groups):
-            self._replica.step_groups = self._servers.hyperparameters()
-        if (unscaling := self._servers.unscaling()) is None:
+        keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
+        if not keeps_step_options:
+            self._note_hyperparameters()
+        unscaling = self._servers.unscaling()
+        if unscaling is None:
             self._skip()
         else:
-            # A code weights a part by its positions, but a short batch has other shares.
-            correction = round(weight * self._step_positions / self._batch[1], 9) if self._settings.code else 1
-            groups = self._servers.with_skipped(self._replica.step_groups, lambda parameter: parameter.grad is None)
-            self._end_step(
-                groups if self._push.complete(unscaling, correction) and math.isfinite(weight) else [], weight
-            )
+            self._push_gradient(unscaling, weight)
         self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
+    def _note_hyperparameters(self) -> None:
+        self._replica.step_groups = [dict(group) for group in self._servers.hyperparameters()]
+
+    def _push_gradient(self, unscaling: float, weight: float) -> None:
+        correction = 1.0
+        if self._settings.code:  # A code weights a part by its positions, but a short batch has other shares.
+            correction = round(weight * self._step_positions / self._batch[1], 9)
+        options = cast("list[GroupOptions]", self._replica.step_groups)
+        groups = self._servers.with_skipped(options, lambda parameter: parameter.grad is None)
+        is_finite = self._push.complete(unscaling, correction) and math.isfinite(weight)
+        self._end_step(groups if is_finite else [], weight)
+
     def _skip(self) -> None:
         self._push.skip()
-        self._end_step(
-            self._servers.with_skipped([config | {"lr": 0.0} for config in self._servers.configs], lambda _: True),
-            weight=0,
-        )
+        options: list[GroupOptions] = [{**config, "lr": 0.0} for config in self._servers.configs]
+        self._end_step(self._servers.with_skipped(options, lambda _: True), weight=0)
 
-    def _end_step(self, groups: list[dict[str, Any]], weight: float) -> None:
-        self._library.paceline_policy_end_step(
-            json.dumps(groups).encode(), weight, self._push.max_norm, self._push.max_value
-        )
+    def _end_step(self, groups: list[Hyperparameters], weight: float) -> None:
+        self._worker.end_step(groups, weight, self._push.max_norm, self._push.max_value)
 
     def _end_lap(self, stays_in_loop: bool) -> None:
         """The script has asked for its next batch, or has left its loop."""
@@ -357,16 +394,20 @@ class PolicyBackend:
             # Only the main worker reports its time outside the steps, because only its script does all that the script
             # would do alone. On another worker, a stall would look like such work.
             totals = (stopwatch.side_seconds, age) if self._settings.is_main_now else (0, 0)
-            self._library.paceline_policy_timing(stopwatch.step_seconds, *totals)
+            self._worker.report_timing(stopwatch.step_seconds, *totals)
 
-    def _await_position(self, until: int) -> int:
-        answer = self._ask(lambda: self._library.paceline_policy_next(until * self._step_positions, self._batch))
-        if answer == _Answer.OVER:
+    def _await_position(self, until: int) -> Answer:
+        def ask_for_batch() -> Answer:
+            answer, self._batch = self._worker.next(until * self._step_positions)
+            return answer
+
+        answer = self._ask(ask_for_batch)
+        if answer is Answer.OVER:
             self._is_over = True
-            raise process.ending(self._settings.is_main_now, self._library.paceline_policy_ending)
+            raise process.ending(self._settings.is_main_now, self._worker.ending())
         return answer
 
-    def _ask(self, question: Callable[[], int]) -> int:
+    def _ask(self, question: Callable[[], Answer]) -> Answer:
         """Calls `question` until the session has something to do.
 
         Meanwhile it serves the run's requests for the replica.
@@ -375,40 +416,37 @@ class PolicyBackend:
             self._has_unreported_end = False
             self._guard.compare()
             self._skip()
-        while (answer := question()) not in (_Answer.TRAIN, _Answer.HOLD, _Answer.RETURN, _Answer.OVER):
-            if answer == _Answer.WAIT:
-                saving.show_wait()
-                continue
-            if answer == _Answer.STATE:
-                self._state.give()
-                continue
-            if answer == _Answer.READ:
-                self._replica.model.read(self._replica.model.view(*self._shards()))
-            elif answer == _Answer.WRITE:
-                self._write_model()
-            self._library.paceline_policy_done()
-        return answer
+        while True:
+            match answer := question():
+                case Answer.WAIT:
+                    saving.show_wait()
+                case Answer.STATE:
+                    self._state.give()
+                case Answer.READ:  # The first parameters have one shard.
+                    self._replica.model.read(self._replica.model.view(*self._worker.shards()))
+                    self._worker.done()
+                case Answer.WRITE:
+                    self._write_model()
+                    self._worker.done()
+                case _:
+                    return answer
 
     def _fetch_optimizer(self, vectors: torch.Tensor, scalars: torch.Tensor) -> bool:
-        self._library.paceline_policy_fetch_optimizer()
-        deadline, answer = time.monotonic() + _FETCH_TIMEOUT, _Answer.WAIT
-        while answer == _Answer.WAIT and time.monotonic() < deadline:
+        self._worker.fetch_optimizer()
+        deadline, answer = time.monotonic() + _FETCH_TIMEOUT, Answer.WAIT
+        while answer is Answer.WAIT and time.monotonic() < deadline:
             saving.show_wait()
-            answer = self._library.paceline_policy_optimizer(
-                vectors.data_ptr(), vectors.numel(), scalars.data_ptr(), scalars.numel()
-            )
-        return answer == _Answer.RETURN
+            answer = self._worker.await_optimizer(to_dlpack(vectors), to_dlpack(scalars))
+        return answer is Answer.RETURN
 
-    def _shards(self) -> list[torch.Tensor]:
-        """Returns views of the memory that the worker offers now. The first parameters have one shard."""
-        addresses, counts = (c_void_p * _MAX_SHARDS)(), (c_uint64 * _MAX_SHARDS)()
-        offered = range(self._library.paceline_policy_views(addresses, counts, _MAX_SHARDS))
-        return [transfers.floats_at(addresses[index] or 0, counts[index]) for index in offered if counts[index]]
+    def _read_sent(self, offset: int, out: torch.Tensor) -> bool:
+        return self._worker.read(offset, to_dlpack(out))
 
     def _write_model(self) -> None:
-        _store(self._shards(), self._replica.model)
+        _store(self._worker.shards(), self._replica.model)
         self._guard.note_pull()
         self._replica.mark_refreshed()
-        if not self._has_position:  # A script without a loader has computed a gradient of its own weights by now.
-            self._is_restored |= not self._replica.model.still_has(self._own_weights)
+        # A script without a loader has computed a gradient of its own weights by now.
+        if not self._has_position and not self._replica.model.still_has(self._own_weights):
+            self._is_restored = True
         self._push.note_buffers()

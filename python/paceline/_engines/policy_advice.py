@@ -18,13 +18,15 @@ def why_no_servers(enrollment: Enrollment, replica: Replica) -> str | None:
 
     Call it after a step. It changes nothing.
     """
-    if not (obstacle := _obstacle(enrollment, replica)):
+    obstacle = _obstacle(enrollment, replica)
+    if not obstacle:
         return None
     text = f"ElasticBSP cannot help, because {obstacle}"
     batching = enrollment.batching or {}
     has_shared_samples = batching.get("length") and batching.get("batch_size")
-    if has_shared_samples and batching["accumulation"] == 1 and (how := advice.shared_accumulation()):
-        text += f". With gradient accumulation, the workers can share the batches of a step: {how}"
+    if has_shared_samples and batching["accumulation"] == 1:
+        if how := advice.shared_accumulation():
+            text += f". With gradient accumulation, the workers can share the batches of a step: {how}"
     return text
 
 

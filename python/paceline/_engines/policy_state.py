@@ -1,17 +1,18 @@
 """Completes the checkpoints of a run under a policy, where the servers have the optimizer's state and the script has
 the rest.
 
-- The run's checkpoint gets the main script's replica, without the weights and the optimizer's state. Each new worker loads it.
+- The run's checkpoint gets the main script's replica, without the weights and the optimizer's state. Each new
+  worker loads it.
 - A checkpoint of the script gets the servers' state, because `optimizer.state_dict()` fetches it.
 """
 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import functools
 import time
 from collections.abc import Callable, Iterator
+from typing import cast
 
 import torch
 from torch.optim import Optimizer
@@ -20,8 +21,8 @@ from paceline._base import advice
 from paceline._base.environment import Settings
 from paceline._base.process import logger
 from paceline._engines.server_optimizer import ServerOptimizer
-from paceline._engines.state_buffer import StateBuffer
 from paceline._state.replica import Replica
+from paceline._worker import PolicyWorker, StateBuffer
 
 _MIN_OFFER_INTERVAL = 10.0  # Seconds between two states that the run has not asked for.
 _OFFER_INTERVAL_OVER_COST = 100
@@ -35,13 +36,13 @@ class PolicyState:
 
     def __init__(
         self,
-        library: ctypes.CDLL,
+        worker: PolicyWorker,
         settings: Settings,
         replica: Replica,
         servers: ServerOptimizer,
         fetch: Callable[[torch.Tensor, torch.Tensor], bool],
     ) -> None:
-        self._library, self._replica, self._servers, self._fetch = library, replica, servers, fetch
+        self._worker, self._replica, self._servers, self._fetch = worker, replica, servers, fetch
         self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
         self._is_sound = False  # Whether the replica may replace the state that the run has.
         self._hooks = contextlib.ExitStack()
@@ -53,12 +54,12 @@ class PolicyState:
         Returns True if it has loaded the run's state.
         """
         self._replica.optimizers[0].state.clear()
-        handle = self._library.paceline_policy_first_state()
-        if handle:
-            self._replica.restore(None, StateBuffer(handle))
+        packed = self._worker.first_state()
+        if packed:
+            self._replica.restore(None, packed)
         self._is_sound = True
         self._add_hooks()
-        return bool(handle)
+        return packed is not None
 
     def give(self) -> None:
         """Answers the run's request. Inside `optimizer.step()`, the replica is still that of before the step."""
@@ -66,7 +67,7 @@ class PolicyState:
         if self._is_sound:
             with self._without_hooks():
                 packed = self._replica.snapshot(progress.step - progress.run_start, self._create_buffer, is_brief=True)
-        self._library.paceline_policy_give_state(packed)
+        self._worker.give_state(cast("StateBuffer | None", packed))
         self._next_offer = began + max(_MIN_OFFER_INTERVAL, _OFFER_INTERVAL_OVER_COST * (time.monotonic() - began))
 
     def offer(self) -> None:
@@ -80,7 +81,8 @@ class PolicyState:
     def end(self, has_failed: bool, epoch_steps: int) -> None:
         """The script has ended. A resume with more epochs must not run the end of the last epoch again."""
         progress = self._replica.progress
-        self._is_sound &= not has_failed
+        if has_failed:
+            self._is_sound = False
         if epoch_steps and progress.step == progress.epoch_start + epoch_steps:
             progress.epoch, progress.epoch_start = progress.epoch + 1, progress.step
 

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import ctypes
 import itertools
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
 
 import torch
+from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat, _patches
 from paceline._base import transfers
 from paceline._base.clock import clock
 from paceline._state.replica import Replica
 from paceline._state.tensors import chunks_of
+from paceline._worker import PolicyWorker
+
+_Parameters = torch.Tensor | Iterable[torch.Tensor]  # What PyTorch's clipping functions take.
 
 _ROUNDING = 0.01  # Relative error of a norm in bfloat16.
 _CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
@@ -23,7 +25,7 @@ _CHANGED = "the script changes its gradients after the backward pass, where a wo
 class Push:
     """The gradient of one window, on its way to the servers.
 
-    A bucket leaves as soon as the backward pass has completed it. But the script may change its gradients until its
+    A bucket is sent as soon as the backward pass has completed it. But the script may change its gradients until its
     step, and no hook shows that. So the push compares each tensor's sum at the step. After a change it writes all
     again, and no longer overlaps.
 
@@ -35,9 +37,9 @@ class Push:
     """
 
     def __init__(
-        self, library: ctypes.CDLL, replica: Replica, report: Callable[[str, str], None], overlaps: bool
+        self, worker: PolicyWorker, replica: Replica, report: Callable[[str, str], None], overlaps: bool
     ) -> None:
-        self._library, self._replica, self._model, self._report = library, replica, replica.model, report
+        self._worker, self._replica, self._model, self._report = worker, replica, replica.model, report
         self._overlaps = overlaps
         self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
         self._unsent = len(self._model.buckets)
@@ -91,105 +93,124 @@ class Push:
     def complete(self, unscaling: float, weight: float) -> bool:
         """Writes the rest, times `weight`. Returns False if it is not finite.
 
-        Buffers travel as their change, which the servers subtract.
+        Buffers are sent as their change, which the servers subtract.
         """
-        model, earlier, self._sums = self._model, self._sums, {}
+        model = self._model
         # A mask may hold -inf.
         changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]
         tensors = [*changes, *(parameter.grad for parameter in model.parameters)]
-        sums = torch.cat(transfers.gather([*map(_sum, tensors), *earlier.values()])).tolist()
-        if any(sums[index] != before for index, before in zip(earlier, sums[len(tensors) :])):
+        sums, has_changed = self._compare_sums(tensors)
+        if has_changed:
             self._withdraw()
-            # A GradScaler only unscales.
-            if math.isfinite(sum(sums[: len(tensors)])) and not self._replica.scales_loss:
+            is_script_edit = math.isfinite(sum(sums)) and not self._replica.scales_loss  # A GradScaler only unscales.
+            if is_script_edit:
                 self._overlaps = False
                 self._report(
                     "changed_gradients", f"{_CHANGED}. To clip, call torch.nn.utils.clip_grad_norm_ by that full name"
                 )
-        if (factor := unscaling * weight) != 1:
+        factor = unscaling * weight
+        if factor != 1:  # The early buckets lack the factor.
             self._withdraw()
-        self._write(model.buffer_count, tensors[model.buffer_count : model.buckets[self._unsent - 1].stop], factor)
+        first_sent = model.buckets[self._unsent - 1].stop
+        self._write(model.buffer_count, tensors[model.buffer_count : first_sent], factor)
         self._write(0, changes, weight)
         model.copier.wait()
         self._unsent = len(model.buckets)
-        # A sum of finite numbers can overflow.
-        return all(
-            tensor is None or math.isfinite(total) or tensor.to_dense().isfinite().all()
-            for tensor, total in zip(tensors, sums)
-        )
+        return all(map(_is_finite, tensors, sums))
+
+    def _compare_sums(self, tensors: Sequence[torch.Tensor | None]) -> tuple[list[float], bool]:
+        """Returns each tensor's sum, and whether a gradient has changed since the backward pass."""
+        earlier, self._sums = self._sums, {}
+        fetched = torch.cat(transfers.gather([*map(_sum, tensors), *earlier.values()])).tolist()
+        sums, earlier_sums = fetched[: len(tensors)], fetched[len(tensors) :]
+        return sums, any(sums[index] != before for index, before in zip(earlier, earlier_sums))
 
     def skip(self) -> None:
         """Writes a gradient of zeros, for a step that the script has skipped."""
         self.begin()
-        self._library.paceline_policy_write(0, None, self._model.size)
+        self._worker.write_zeros(0, self._model.size)
 
     def _withdraw(self) -> None:
         if self._unsent < len(self._model.buckets):
             self._model.copier.wait()
-            self._library.paceline_policy_announce(self._model.size)
+            self._worker.announce(self._model.size)
             self._unsent = len(self._model.buckets)
 
     def _write(
         self, first: int, tensors: Sequence[torch.Tensor | None], factor: float = 1.0, is_early: bool = False
     ) -> None:
-        write, offsets = self._library.paceline_policy_write, self._model.offsets[first:]
+        offsets = self._model.offsets[first:]
 
         def job() -> None:
             staged: list[torch.Tensor | None] = []
             for tensor, begin, end in zip(tensors, offsets, offsets[1:]):
-                if tensor is None or (factor == 1 and transfers.is_plain(tensor)):
-                    write(begin, None if tensor is None else tensor.data_ptr(), end - begin)
+                if tensor is None:
+                    self._worker.write_zeros(begin, end - begin)
+                    staged.append(None)
+                elif factor == 1 and transfers.is_plain(tensor):
+                    self._worker.write(begin, to_dlpack(tensor))
                     staged.append(None)
                 else:
                     staged.append(tensor.to_dense())
             chunks = chunks_of(staged, offsets)
             for chunk, values in zip(chunks, transfers.download(chunk.pack() for chunk in chunks)):
-                floats = values.float() * factor
-                write(chunk.start, floats.data_ptr(), len(floats))
+                self._worker.write(chunk.start, to_dlpack(values.float() * factor))
             if is_early:
-                self._library.paceline_policy_announce(offsets[0])
+                self._worker.announce(offsets[0])
 
         self._model.copier.start(job, tensors)
 
     def _clip_norm(
         self,
-        usual: Callable[..., Any],
-        parameters: Any,
+        original: Callable[..., torch.Tensor],
+        parameters: _Parameters,
         max_norm: float,
         norm_type: float = 2.0,
-        *args: Any,
-        **kwargs: Any,
-    ) -> Any:
+        *args: object,
+        **kwargs: object,
+    ) -> torch.Tensor:
         """The result is the norm of this worker's own gradient."""
-        parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
+        parameters = _listed(parameters)
         if float(norm_type) != 2 or not self._can_clip(parameters, max_norm):
-            return usual(parameters, max_norm, norm_type, *args, **kwargs)
+            return original(parameters, max_norm, norm_type, *args, **kwargs)
         norm = _norm(parameters)
-        if (args[0] if args else kwargs.get("error_if_nonfinite")) and not norm.isfinite():
-            return usual(parameters, max_norm, norm_type, *args, **kwargs)
+        error_if_nonfinite = args[0] if args else kwargs.get("error_if_nonfinite")
+        if error_if_nonfinite and not norm.isfinite():
+            return original(parameters, max_norm, norm_type, *args, **kwargs)
         self.max_norm = _limit(max_norm)
         return norm
 
     def _clip_with_norm(
-        self, usual: Callable[..., None], parameters: Any, max_norm: float, total_norm: Any, *args: Any, **kwargs: Any
+        self,
+        original: Callable[..., None],
+        parameters: _Parameters,
+        max_norm: float,
+        total_norm: torch.Tensor,
+        *args: object,
+        **kwargs: object,
     ) -> None:
-        parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
+        parameters = _listed(parameters)
         can_clip = self._can_clip(parameters, max_norm)
         if can_clip and not self._is_euclidean:
             self._is_euclidean = bool((total_norm / _norm(parameters).item() - 1).abs() < _ROUNDING)
         if can_clip and self._is_euclidean:
             self.max_norm = _limit(max_norm)
         else:
-            usual(parameters, max_norm, total_norm, *args, **kwargs)
+            original(parameters, max_norm, total_norm, *args, **kwargs)
 
     def _clip_value(
-        self, usual: Callable[..., None], parameters: Any, clip_value: float, *args: Any, **kwargs: Any
+        self,
+        original: Callable[..., None],
+        parameters: _Parameters,
+        clip_value: float,
+        *args: object,
+        **kwargs: object,
     ) -> None:
-        parameters = [parameters] if torch.is_tensor(parameters) else list(parameters)
+        parameters = _listed(parameters)
         if self._can_clip(parameters, clip_value):
             self.max_value = _limit(clip_value)
         else:
-            usual(parameters, clip_value, *args, **kwargs)
+            original(parameters, clip_value, *args, **kwargs)
 
     def _can_clip(self, parameters: Iterable[torch.Tensor], limit: float) -> bool:
         """The servers clip once, and all gradients together."""
@@ -204,6 +225,16 @@ class Push:
 
 def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
     return torch.zeros(1) if tensor is None else tensor.detach().to_dense().sum(dtype=torch.float32).view(1)
+
+
+def _is_finite(tensor: torch.Tensor | None, total: float) -> bool:
+    if tensor is None or math.isfinite(total):
+        return True
+    return bool(tensor.to_dense().isfinite().all())  # A sum of finite values can overflow.
+
+
+def _listed(parameters: _Parameters) -> list[torch.Tensor]:
+    return [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
 
 
 def _norm(parameters: Iterable[torch.Tensor]) -> torch.Tensor:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypedDict
 
 import torch
 from torch.optim import Optimizer
@@ -12,6 +12,7 @@ from torch.optim import Optimizer
 from paceline._base import advice
 from paceline._engines import bnb_adam
 from paceline._state.tensors import FlatModel
+from paceline._worker import Hyperparameters
 from paceline.errors import InvalidArgument
 
 _WAY_OUT = f"leave out {advice.SERVER_OPTION}: the workers then run the script's own optimizer"
@@ -27,6 +28,19 @@ _RANGES = {
     "beta2": _DECAY,
     "eps": (_FLOAT.tiny, _FLOAT.max),
 }
+
+
+class GroupOptions(TypedDict, total=False):
+    """The options of one parameter group. Each optimizer has only some of them."""
+
+    name: str
+    lr: float
+    weight_decay: float
+    momentum: float
+    nesterov: bool
+    beta1: float
+    beta2: float
+    eps: float
 
 
 class ServerOptimizer:
@@ -63,7 +77,8 @@ class ServerOptimizer:
             raise InvalidArgument(
                 f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}"
             )
-        if bnb_adam.is_adam(self._optimizer) and (options := bnb_adam.other_options(self._optimizer)):
+        options = bnb_adam.other_options(self._optimizer) if bnb_adam.is_adam(self._optimizer) else []
+        if options:
             raise InvalidArgument(
                 f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}",
                 _WAY_OUT,
@@ -83,7 +98,7 @@ class ServerOptimizer:
             "and keeps its state in 32 bits"
         )
 
-    def describe(self) -> list[dict[str, Any]]:
+    def describe(self) -> list[dict[str, object]]:
         """Returns `FlatModel.describe()` with the group of each tensor."""
         return [
             entry | {"group": self._groups.get(tensor, 0)}
@@ -93,27 +108,24 @@ class ServerOptimizer:
     def hand_over(self) -> tuple[torch.Tensor, list[float]]:
         """Returns the state of the script's optimizer as `core::OptimizerStart`. A fresh optimizer has none."""
         optimizer, model = self._optimizer, self._model
-        keys = [_state_keys(group_config) for group_config in self.configs]
-        has_state = any(optimizer.state.values())
-        vectors = torch.zeros(max(map(len, keys)) if has_state else 0, model.size, dtype=torch.float32, device="cpu")
+        if not any(optimizer.state.values()):
+            return torch.zeros(0, model.size, dtype=torch.float32, device="cpu"), []
+        keys = [_state_keys(config) for config in self.configs]
+        vectors = torch.zeros(max(map(len, keys)), model.size, dtype=torch.float32, device="cpu")
         steps = [0.0] * len(model.names)
-        for index, parameter in enumerate(model.parameters if has_state else (), model.buffer_count):
-            state = (
-                bnb_adam.plain_state(optimizer.state[parameter])
-                if bnb_adam.is_adam(optimizer)
-                else optimizer.state[parameter]
-            )
+        for index, parameter in enumerate(model.parameters, model.buffer_count):
+            state = optimizer.state[parameter]
+            if bnb_adam.is_adam(optimizer):
+                state = bnb_adam.plain_state(state)
             steps[index] = float(state.get("step", 0))
+            span = slice(model.offsets[index], model.offsets[index + 1])
             for vector, key in zip(vectors, keys[self._groups[parameter]]):
-                if (value := state.get(key)) is not None:
-                    vector[model.offsets[index] : model.offsets[index + 1]].view_as(parameter).copy_(value)
-        # For each tensor, Adam has its steps and the weight decay that it owes.
-        scalars = (
-            [scalar for count in steps for scalar in (count, 0.0)]
-            if has_state and self.configs[0]["name"] != "sgd"
-            else []
-        )
-        return vectors, scalars
+                if state.get(key) is not None:
+                    vector[span].view_as(parameter).copy_(state[key])
+        if self.configs[0]["name"] == "sgd":
+            return vectors, []
+        # For each tensor, Adam has its steps and its pending weight decay.
+        return vectors, [scalar for count in steps for scalar in (count, 0.0)]
 
     @property
     def has_state(self) -> bool:
@@ -149,7 +161,7 @@ class ServerOptimizer:
                 found[number] = bnb_adam.own_state(state) if bnb_adam.is_adam(optimizer) else state
         return found
 
-    def hyperparameters(self) -> list[dict[str, Any]]:
+    def hyperparameters(self) -> list[GroupOptions]:
         """Returns each group's options and `lr`, as the script and its schedulers have set them by now.
 
         Raises
@@ -157,8 +169,8 @@ class ServerOptimizer:
         InvalidArgument
             A value is out of range, or needs state that the servers do not keep.
         """
-        groups = [
-            _config_of(self._optimizer, group) | {"lr": float(group["lr"])} for group in self._optimizer.param_groups
+        groups: list[GroupOptions] = [
+            {**_config_of(self._optimizer, group), "lr": float(group["lr"])} for group in self._optimizer.param_groups
         ]
         if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
             raise InvalidArgument(
@@ -171,36 +183,33 @@ class ServerOptimizer:
                 f"give SGD() a momentum above 0 and set it to 0 afterwards, or {_WAY_OUT}",
             )
         for group in groups:
-            for key, (least, limit) in _RANGES.items():
-                if not least <= group.get(key, least) < limit:
-                    raise InvalidArgument(
-                        f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {group[key]}",
-                        f"check the scheduler, or {_WAY_OUT}",
-                    )
+            _check_ranges(group)
         return groups
 
     def with_skipped(
-        self, groups: list[dict[str, Any]], is_skipped: Callable[[torch.Tensor], bool]
-    ) -> list[dict[str, Any]]:
+        self, groups: Sequence[GroupOptions], is_skipped: Callable[[torch.Tensor], bool]
+    ) -> list[Hyperparameters]:
         """Returns the groups' hyperparameters with the indices of the tensors that the servers must leave alone."""
-        groups = [group | {"skipped": []} for group in groups]
+        skipped: list[list[int]] = [[] for _ in groups]
         for index, parameter in enumerate(self._model.parameters, self._model.buffer_count):
             if is_skipped(parameter):
-                groups[self._groups[parameter]]["skipped"].append(index)
-        return groups
+                skipped[self._groups[parameter]].append(index)
+        return [Hyperparameters(**group, skipped=indices) for group, indices in zip(groups, skipped)]
 
     def unscaling(self) -> float | None:
         """GradScaler leaves it to a fused optimizer to unscale the gradients.
 
         Returns the factor, or None to skip the step.
         """
+        if getattr(self._optimizer, "found_inf", False):
+            return None
         scale = getattr(self._optimizer, "grad_scale", None)
-        return None if getattr(self._optimizer, "found_inf", False) else 1.0 if scale is None else 1 / float(scale)
+        return 1.0 if scale is None else 1 / float(scale)
 
     def check_update(self, is_first: bool) -> None:
         """Raises InvalidArgument if the servers cannot make the step that the script asks for.
 
-        `is_first`: of its batch.
+        `is_first` says whether this is the first step of its batch.
         """
         if not is_first:
             raise InvalidArgument(
@@ -221,14 +230,24 @@ class ServerOptimizer:
             )
 
 
-def _state_keys(config: dict[str, Any]) -> list[str]:
+def _check_ranges(group: GroupOptions) -> None:
+    for key, (min_value, limit) in _RANGES.items():
+        value = group.get(key)
+        if isinstance(value, float) and not min_value <= value < limit:
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {value}",
+                f"check the scheduler, or {_WAY_OUT}",
+            )
+
+
+def _state_keys(config: GroupOptions) -> list[str]:
     """Returns PyTorch's names of the vectors that the servers keep."""
     if config["name"] != "sgd":
         return ["exp_avg", "exp_avg_sq"]
     return ["momentum_buffer"] if config["momentum"] else []
 
 
-def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
+def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> GroupOptions:
     name = "adamw" if bnb_adam.is_adam(optimizer) else _NAMES.get(type(optimizer))
     unknown = [key for key in ("dampening", "maximize", "amsgrad") if group.get(key)]
     if name is None or unknown:
@@ -237,13 +256,14 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> dict[str, Any]:
             f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}",
             advice.leave_servers(),
         )
-    config = {
-        "name": "adamw" if group.get("decoupled_weight_decay") else name,
-        "weight_decay": float(group["weight_decay"]),
-    }
+    config = GroupOptions(
+        name="adamw" if group.get("decoupled_weight_decay") else name, weight_decay=float(group["weight_decay"])
+    )
     if name == "sgd":
-        return config | {
-            "momentum": float(group["momentum"]),
-            "nesterov": bool(group["nesterov"] and group["momentum"]),
-        }
-    return config | {"beta1": float(group["betas"][0]), "beta2": float(group["betas"][1]), "eps": float(group["eps"])}
+        config["momentum"] = float(group["momentum"])
+        config["nesterov"] = bool(group["nesterov"] and group["momentum"])
+    else:
+        config["beta1"] = float(group["betas"][0])
+        config["beta2"] = float(group["betas"][1])
+        config["eps"] = float(group["eps"])
+    return config

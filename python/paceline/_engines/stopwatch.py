@@ -38,11 +38,16 @@ class _Laps:
         self._usual_seconds += seconds
         self._usual_size += size
         self._usual_laps += 1
+        self._calibrate_fixed_time(seconds, size, slowest)
+
+    def _calibrate_fixed_time(self, seconds: float, size: float, slowest: float) -> None:
+        """Draws a line through a small lap and the usual laps. Its value at size 0 estimates the fixed time."""
         usual_size = statistics.median_high(own for own, _ in self._recent)
-        if size < _SMALL * usual_size and (
-            usual := [took for own, took in self._recent if own == usual_size and took / own <= slowest]
-        ):
-            slope = (statistics.fmean(usual) - seconds) / (usual_size - size)
+        if size >= _SMALL * usual_size:
+            return
+        usual_times = [took for own, took in self._recent if own == usual_size and took / own <= slowest]
+        if usual_times:
+            slope = (statistics.fmean(usual_times) - seconds) / (usual_size - size)
             self._fixed.append(seconds - slope * size)
 
     @property

@@ -24,11 +24,11 @@ class WeightGuard:
     So a script may undo a change before `optimizer.step()`, as after a validation with averaged weights. It may also
     change its weights after its last step. Version counters miss writes through `.data`, so the guard compares
     checksums of the bits. Only if those differ does it ask for the servers' values, with
-    `read(offset, address, count)`. A change that may be rounding goes to `report(kind, text)`.
+    `read(offset, out)`. A change that may be rounding goes to `report(kind, text)`.
     """
 
     def __init__(
-        self, model: FlatModel, read: Callable[[int, int, int], int], report: Callable[[str, str], None]
+        self, model: FlatModel, read: Callable[[int, torch.Tensor], bool], report: Callable[[str, str], None]
     ) -> None:
         self._model, self._read, self._report = model, read, report
         self._sent: torch.Tensor | None = None  # Checksums of the servers' values.
@@ -71,7 +71,7 @@ class WeightGuard:
         model, first = self._model, self._model.buffer_count
         for name, offset, parameter in zip(model.names[first:], model.offsets[first:], model.parameters):
             sent = torch.empty(parameter.shape, dtype=torch.float32, device="cpu")
-            if not self._read(offset, sent.data_ptr(), sent.numel()):  # The run has ended.
+            if not self._read(offset, sent):  # The run has ended.
                 break
             own, sent = parameter.detach().cpu().nan_to_num(0, 0, 0), sent.to(parameter.dtype).nan_to_num(0, 0, 0)
             if torch.equal(own, sent):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import enum
 import io
 import math
 from collections.abc import Callable, Iterator, Mapping
@@ -23,14 +22,13 @@ from paceline._state.base import Base
 from paceline._state.edits import Edits
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, chunks_of
+from paceline._worker import BaseRole as BaseRole
 from paceline.errors import InvalidArgument
 
 _OWN_IN_MERGES = ("attributes", "optimizers")  # A worker that merges needs no copy of these parts of the state.
 # The optimizers and wrappers of these modules never compute the weights from a copy.
 _KNOWN_WRAPPERS = ("accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.")
 _KNOWN_OPTIMIZERS = ("torch.optim.", "bitsandbytes.optim.", "transformers.optimization", *_KNOWN_WRAPPERS)
-
-BaseRole = enum.IntEnum("BaseRole", "NONE SOURCE TARGET", start=0)  # See paceline/lockstep/worker/script_state.h.
 
 
 def essential_bytes(packed: state.File) -> int:

@@ -7,14 +7,12 @@ base.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ctypes import Structure, c_float, c_uint32, c_void_p
 from typing import NamedTuple
 
 import torch
 from torch import Tensor
 from torch.nn.functional import pad
-
-from paceline._base.environment import library
+from torch.utils.dlpack import to_dlpack
 
 LANES = 64
 MAX_DEPTH = 120
@@ -77,14 +75,6 @@ def difference(first: Tensor, second: Tensor) -> Tensor:
     return (first - second).masked_fill_(first.view(torch.int32) == second.view(torch.int32), 0)
 
 
-class _KernelRun(Structure):
-    _fields_ = (("weights", c_void_p), ("count", c_uint32), ("dropped_bits", c_uint32))
-
-
-class _KernelTerm(Structure):
-    _fields_ = (("blocks", c_void_p), ("groups", c_uint32), ("to_base", c_float), ("to_weights", c_float))
-
-
 def merge_on_host(
     runs: Sequence[tuple[Tensor, torch.dtype]], base: Tensor, terms: Sequence[Term], depth: int, groups: int | None
 ) -> Tensor | None:
@@ -92,14 +82,16 @@ def merge_on_host(
 
     Each run has contiguous float32 weights, and names their own type.
     """
+    from paceline import _worker  # `paceline doctor` imports this module even if the build lacks the worker.
+
     out = empty(len(base), depth, groups) if groups else None
-    run_table = b"".join(_KernelRun(run.data_ptr(), run.numel(), _DROPPED_BITS.get(dtype, 0)) for run, dtype in runs)
-    term_table = b"".join(_KernelTerm(message.data_ptr(), message.shape[1], *factors) for message, *factors in terms)
-    threads = min(torch.get_num_threads(), 1 + len(base) // _WEIGHTS_PER_THREAD)
-    address = None if out is None else out.data_ptr()
-    merge = library().paceline_sparse_merge
-    if merge(
-        run_table, len(runs), base.data_ptr(), len(base), term_table, len(terms), depth, groups or 1, address, threads
-    ):
-        raise MemoryError("the machine has no memory or no thread for a merge")
+    _worker.sparse_merge(
+        [(to_dlpack(run), _DROPPED_BITS.get(dtype, 0)) for run, dtype in runs],
+        to_dlpack(base),
+        [(to_dlpack(term.message), term.to_base, term.to_weights) for term in terms],
+        depth,
+        groups or 1,
+        None if out is None else to_dlpack(out),
+        threads=min(torch.get_num_threads(), 1 + len(base) // _WEIGHTS_PER_THREAD),
+    )
     return out

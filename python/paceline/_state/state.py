@@ -106,7 +106,7 @@ def _pieces(tensor: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor, 
     for piece in tensor.detach().reshape(-1).split(_PIECE // tensor.element_size()):
         is_plain = type(piece) is torch.Tensor and piece.is_cpu and piece.is_contiguous() and not piece.is_neg()
         buffer = piece if is_plain else torch.empty(len(piece), dtype=piece.dtype, device="cpu")
-        yield piece, buffer, memoryview((ctypes.c_char * buffer.nbytes).from_address(buffer.data_ptr()))
+        yield piece, buffer, memoryview((ctypes.c_char * buffer.nbytes).from_address(buffer.data_ptr())).cast("B")
 
 
 def write(file: File, tensors: Iterable[torch.Tensor]) -> None:

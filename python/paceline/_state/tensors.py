@@ -440,7 +440,7 @@ class FlatModel:
         }
 
     def describe(self) -> list[dict[str, object]]:
-        """Returns the tensors as the worker's library wants them."""
+        """Returns the tensors for the worker's description of the script."""
         aliases = {self._aliases[parameter][0]: self._aliases[parameter][1:] for parameter in self.parameters}
         return [
             {

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import torch
 
-from paceline._base import environment
+from paceline import _worker
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
 from paceline._state.tensors import FlatModel
@@ -57,7 +57,7 @@ def report_out_of_memory(settings: Settings, error: BaseException, samples: int)
     It frees the failed iteration, because the worker may have to give its replica.
     """
     traceback.clear_frames(error.__traceback__)
-    environment.library().paceline_out_of_memory(settings.to_agent, samples)
+    _worker.report_out_of_memory(settings.to_agent, samples)
 
 
 @dataclasses.dataclass(frozen=True)

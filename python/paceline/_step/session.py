@@ -63,6 +63,7 @@ from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.sums import LossReport, SchedulerWatch
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind, Window
+from paceline._worker import TelemetrySender
 from paceline.errors import InvalidArgument
 
 
@@ -684,7 +685,7 @@ def current() -> Session:
         backend = connect(setup, enrollment, replica)
         environment.follow_main_worker()
         watchdog.start(setup.settings, lambda: backend.finish(False, False) if backend.replicates else None)
-        session.recorder.start(telemetry.Sender())
+        session.recorder.start(TelemetrySender.instance())
         process.watch(backend.drain, session.finish)
         return backend
 

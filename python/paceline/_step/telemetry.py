@@ -20,7 +20,6 @@ import torch
 
 from paceline._base import transfers
 from paceline._base.backend import ENDLESS
-from paceline._base.environment import library
 from paceline._data.division import Iteration
 from paceline._state.components import Components
 from paceline._state.replica import Progress
@@ -28,6 +27,7 @@ from paceline._state.schedule_end import stated_end
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
+from paceline._worker import TelemetrySender
 from paceline.errors import InvalidArgument
 
 _MAX_NAME = 128  # protocol::kMaxMetricName, in bytes.
@@ -85,14 +85,6 @@ def _value(name: str, value: Any) -> SupportsFloat:
     raise InvalidArgument(f"paceline.log() got a {what} for {name!r}", "give one real number, for example the mean")
 
 
-class Sender:
-    """Calls the functions of paceline/python_bridge/telemetry.cc."""
-
-    def __init__(self) -> None:
-        self.add, self.describe = library().paceline_telemetry_add, library().paceline_telemetry_describe
-        self.flush = library().paceline_telemetry_flush
-
-
 @dataclasses.dataclass
 class _Weight:
     """The values of one iteration share this, because `paceline.weight` may come after them."""
@@ -124,7 +116,7 @@ class Recorder:
         self._last_epoch = 0  # First epoch after the script's loop, or 0 if the script does not say.
         self._follows_step = False
         self._session = session
-        self._sender: Sender | None = None
+        self._sender: TelemetrySender | None = None
         self._process = os.getpid()  # A loader's forked processes must not send.
         self._weight = _Weight()
         self._samples = self._committed_samples = 0.0  # Samples that this worker has trained.
@@ -137,7 +129,7 @@ class Recorder:
         self._due = 0.0
         self._offset = 0  # Optimizer steps of earlier trainings.
 
-    def start(self, sender: Sender) -> None:
+    def start(self, sender: TelemetrySender) -> None:
         """The session has joined the run."""
         self._sender = sender
         self._describe()

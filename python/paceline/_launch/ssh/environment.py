@@ -7,6 +7,7 @@ the file `.done`, and it never changes after that. So runs can share it, and an 
 from __future__ import annotations
 
 import hashlib
+import importlib.util
 import os
 import platform
 import re
@@ -67,6 +68,7 @@ class Environment:
         named = host.settings.python or self._remote_python
         if named:
             python = host.run(scripts.CHECK_PYTHON, named).rstrip("\n")
+            entries += self._place_backend(host, python, system)
         else:
             with self._lock:
                 own = self._packages = self._packages or packages.Packages()
@@ -127,6 +129,22 @@ class Environment:
         failure = f"this Paceline does not run on its system, which has glibc {glibc}; {way_out}"
         host.run(scripts.ENVIRONMENT, "check_paceline", entry, f"{entry}/{_PROGRAM}", failure)
         return entry
+
+    def _place_backend(self, host: Host, python: str, system: _System) -> list[str]:
+        """Returns a folder with nanobind-backend, if the user's Python lacks it. The worker's module needs it."""
+        version = host.run(scripts.ENVIRONMENT, "version_if_no_backend", python).strip()
+        if not version:
+            return []
+        own = importlib.util.find_spec("nanobind_backend")
+        is_same_python = version == "{}.{}".format(*sys.version_info) and system.processor == platform.machine()
+        if own and own.origin and is_same_python:
+            folder = Path(own.origin).parent
+        else:
+            fix = f"install it into {python}"
+            target = self._download("nanobind-backend", system.processor, fix, f"--python-version={version}")
+            folder = target / "nanobind_backend"
+        files: Files = {f"{folder.name}/{path.name}": path for path in folder.iterdir() if path.is_file()}
+        return [self._place(host, "nanobind-backend", files, system.present)]
 
     def _build(self, host: Host, own: packages.Packages, processor: str, system: str, present: set[str]) -> str:
         """Returns a virtual environment with the pinned packages. `system` names the host's glibc and driver."""
@@ -225,28 +243,27 @@ class Environment:
 
     def _uv(self, processor: str) -> Path:
         """Returns a program uv for that processor. A host's own uv may be too old."""
-        try:
-            from uv import find_uv_bin
-        except ImportError:
-            raise HostError(f"{sys.executable} lacks uv; type: pip install uv") from None
         if processor == platform.machine():
-            return Path(find_uv_bin())
+            return _own_uv()
+        return self._download("uv", processor, "use --remote-python") / "bin/uv"
+
+    def _download(self, package: str, processor: str, fix: str, *options: str) -> Path:
+        """Returns a folder on this machine into which it has installed a package for that processor."""
         target = tempfile.mkdtemp(dir=self._scratch)
-        download = [
-            find_uv_bin(),
-            "pip",
-            "install",
-            "uv",
-            "--python",
-            sys.executable,
-            "--python-platform",
-            f"{processor}-manylinux_2_28",
-        ]
-        # uv has its own deadlines.
-        done = subprocess.run([*download, "--quiet", "--target", target], capture_output=True, text=True)
+        command = [str(_own_uv()), "pip", "install", package, "--quiet", "--target", target, *options]
+        command += ["--python", sys.executable, "--python-platform", f"{processor}-manylinux_2_28"]
+        done = subprocess.run(command, capture_output=True, text=True)  # uv has its own deadlines.
         if done.returncode:
-            raise HostError(f"{done.stderr}this machine cannot download uv for {processor}; use --remote-python")
-        return Path(target, "bin/uv")
+            raise HostError(f"{done.stderr}this machine cannot download {package} for {processor}; {fix}")
+        return Path(target)
+
+
+def _own_uv() -> Path:
+    try:
+        from uv import find_uv_bin
+    except ImportError:
+        raise HostError(f"{sys.executable} lacks uv; type: pip install uv") from None
+    return Path(find_uv_bin())
 
 
 def _describe(host: Host) -> _System:

@@ -30,6 +30,15 @@ check_paceline() {
   "$2" --version || { echo "$3" >&2; exit 1; }
 }
 
+# version_if_no_backend PYTHON: prints that Python's version, such as 3.12, if it lacks nanobind-backend.
+version_if_no_backend() {
+  "$1" -c 'import sys
+sys.path = [folder for folder in sys.path if folder]
+import importlib.util
+if not importlib.util.find_spec("nanobind_backend"):
+    print("%d.%d" % sys.version_info[:2])'
+}
+
 # list_missing_libraries FOLDER PROGRAM: prints the shared libraries that the program lacks when it starts in that folder.
 list_missing_libraries() {
   cd "$1"

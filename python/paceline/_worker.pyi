@@ -1,0 +1,494 @@
+from collections.abc import Sequence
+import enum
+import os
+from typing import Annotated, Literal
+
+import numpy
+from numpy.typing import NDArray
+import torch
+
+import paceline._base.backend
+import paceline._engines.group
+
+
+class StateBuffer:
+    """A `state.File` that lies on the disk only if memory is short."""
+
+    @staticmethod
+    def create(folder: str | os.PathLike, size: int) -> StateBuffer:
+        """Returns an empty buffer. It can be read once it has `size` bytes."""
+
+    def write(self, data: memoryview, /) -> int: ...
+
+    def seek(self, offset: int, whence: int = 0) -> int: ...
+
+    def readinto(self, data: memoryview, /) -> int: ...
+
+class Stop:
+    """Why the run has ended for this worker."""
+
+    @property
+    def why(self) -> str: ...
+
+    @property
+    def exit_code(self) -> int: ...
+
+    @property
+    def run_exit_code(self) -> int | None:
+        """Exit code of the whole run, or None if the run goes on."""
+
+def is_main() -> bool | None:
+    """
+    Says whether this script is the main one now. Returns None until it has joined the run.
+    """
+
+def status(file: str | os.PathLike) -> str:
+    """Returns the run's status as JSON. The host keeps it in `file`."""
+
+def report_out_of_memory(to_agent: int, samples: int) -> None:
+    """Tells the agent that a pass over this many samples did not fit."""
+
+def report_device_failure(to_agent: int, error: bytes, training: int, step: int, begin: int, end: int) -> None:
+    """Tells the agent that the script ends with an error of its device."""
+
+def report_refusal(to_agent: int, why: bytes) -> None:
+    """Tells the agent that an error of the package has ended the script."""
+
+class Activity(enum.Enum):
+    WAITING = 0
+
+    LOADING = 1
+
+    COMPUTING = 2
+
+class Watchdog:
+    """See paceline/runtime/watchdog.h."""
+
+    @staticmethod
+    def instance() -> Watchdog: ...
+
+    @staticmethod
+    def stack_signal() -> int: ...
+
+    def mark(self, activity: Activity) -> Activity: ...
+
+    def await_interrupt(self) -> bool: ...
+
+    def stacks_are_logged(self) -> None: ...
+
+    def release(self) -> None: ...
+
+class TelemetrySender:
+    """See paceline/runtime/telemetry.h."""
+
+    @staticmethod
+    def instance() -> TelemetrySender: ...
+
+    def add(self, name: bytes, step: int, value: float, weight: float) -> None: ...
+
+    def describe(self, device: bytes, memory_bytes: int, memory_total_bytes: int, total_steps: int, epoch_steps: int, first_step: int, step_batches: int) -> None: ...
+
+    def flush(self) -> None: ...
+
+def sparse_merge(runs: Sequence[tuple[Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], int]], base: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], terms: Sequence[tuple[Annotated[NDArray, dict(order='C', device='cpu')], float, float]], depth: int, groups: int, out: Annotated[NDArray, dict(order='C', device='cpu')] | None, threads: int) -> None:
+    """
+    Runs a `sparse::Merge`. The tuples have the fields of `sparse::Run` and `sparse::Term`.
+    """
+
+class Action(enum.Enum):
+    WAIT = 0
+
+    TRAIN = 1
+
+    RETURN = 2
+
+    BEHIND = 3
+
+    MERGE = 4
+
+    SNAPSHOT = 5
+
+    RESTORE = 6
+
+    OVER = 7
+
+    AUDIT = 8
+
+    BRIEF_SNAPSHOT = 9
+
+    RESULT_SNAPSHOT = 10
+
+    CALIBRATE = 11
+
+    IDLE = 12
+
+class Outcome(enum.Enum):
+    WAIT = 0
+
+    MEAN = 1
+
+    VOID = 2
+
+    RESEND = 3
+
+class MergeKind(enum.Enum):
+    ADOPT_ORIGIN = 0
+
+    ADOPT = 1
+
+    MERGE = 2
+
+    MOVE_BASE = 3
+
+    LOAD_BASE = 4
+
+class Precision(enum.Enum):
+    FLOAT16 = 1
+
+    BFLOAT16 = 2
+
+    FLOAT32 = 3
+
+class BaseRole(enum.IntEnum):
+    """The part of the base in a snapshot or a restore."""
+
+    NONE = 0
+
+    SOURCE = 1
+
+    TARGET = 2
+
+class AuditResult(enum.IntEnum):
+    """How the gradient of a batch follows from those of its parts."""
+
+    NONE = 0
+
+    UNDECIDED = 1
+
+    MEAN = 2
+
+    CLOSE = 3
+
+    SUM = 4
+
+    DIFFERS = 5
+
+    VARIES = 6
+
+class Certainty(enum.IntEnum):
+    NONE = 0
+
+    COUNTED = 1
+
+    KNOWN = 2
+
+class ValueSource(enum.IntEnum):
+    NONE = 0
+
+    MAIN = 1
+
+    OTHER = 2
+
+class Effect(enum.IntEnum):
+    """What a finding means for the run."""
+
+    NOTE = 0
+    """The run shows the text once."""
+
+    WAITS = 1
+    """
+    The run waits for late workers, and shows the text when it first does so.
+    """
+
+    DIFFERENCE = 2
+    """The result is not that of the script alone."""
+
+    MULTIPLE = 3
+    """A part must be a multiple of `number` positions."""
+
+    NO_MERGES = 4
+    """Merges would harm the script. The text says how."""
+
+    UNCHECKED = 5
+    """
+    The result may differ from that of the script alone, and no check can tell.
+    """
+
+    SLICED = 6
+    """
+    The worker has trained a slice of a batch. `number` is that step's `AuditResult`.
+    """
+
+    EACH_BATCH = 7
+    """The script needs `PartRule.exchanges_each_batch`."""
+
+    NO_SERVERS = 8
+    """The parameter server cannot run the script. The text says why."""
+
+    MIN_PART = 9
+    """A part must have at least `number` positions."""
+
+class Position:
+    """The last assignment, and where the worker and the run are now."""
+
+    @property
+    def step(self) -> int: ...
+
+    @property
+    def mode(self) -> Literal['alone', 'exact', 'local']: ...
+
+    @property
+    def parts(self) -> list[tuple[int, int]]:
+        """Begin and end of each range of positions."""
+
+    @property
+    def is_extra(self) -> bool: ...
+
+    @property
+    def is_screened(self) -> bool: ...
+
+    @property
+    def is_compared(self) -> bool: ...
+
+    @property
+    def is_replay(self) -> bool: ...
+
+    @property
+    def has_scaler(self) -> bool: ...
+
+    @property
+    def rule(self) -> paceline._base.backend.PartRule: ...
+
+    @property
+    def audit(self) -> paceline._base.backend.Audit: ...
+
+    @property
+    def group(self) -> int: ...
+
+    @property
+    def invitation(self) -> int: ...
+
+    @property
+    def next_step(self) -> int: ...
+
+    @property
+    def run_epoch(self) -> int: ...
+
+class OpenMerge:
+    """A `MergeTask` with the streams of its messages."""
+
+    @property
+    def kind(self) -> MergeKind: ...
+
+    @property
+    def depth(self) -> int: ...
+
+    @property
+    def terms(self) -> list[tuple[int, float, float]]: ...
+
+    @property
+    def groups(self) -> int | None: ...
+
+    def read_term(self, term: int, message: Annotated[NDArray, dict(order='C', device='cpu')]) -> None: ...
+
+    def write_change(self, message: Annotated[NDArray, dict(order='C', device='cpu')]) -> None: ...
+
+class LockstepWorker:
+    """
+    A worker in lockstep. A method that may answer `WAIT` blocks for up to 100 ms first.
+    """
+
+    @staticmethod
+    def join(description: str) -> LockstepWorker: ...
+
+    def begin_phase(self, description: str) -> None: ...
+
+    def next(self, epoch: int, until: int, sync_step: int) -> Action: ...
+
+    def flush(self) -> Action: ...
+
+    def linger(self, is_sound: bool) -> Action: ...
+
+    def finish(self, is_sound: bool, has_failed: bool) -> Action: ...
+
+    def position(self) -> Position: ...
+
+    def end_lap(self, seconds: float, age: float) -> None: ...
+
+    def drain(self) -> None:
+        """Leaves the run after the present step. Any thread may call this."""
+
+    def ending(self) -> Stop:
+        """Call it after `Action.OVER`."""
+
+    def leave(self) -> None: ...
+
+    def vector(self) -> torch.Tensor:
+        """Returns a view of `Exchange.vector`. It is valid until the next phase."""
+
+    def discard_vector(self) -> None:
+        """Frees the vector's memory until the next synchronous step."""
+
+    def set_precision(self, offset: int, precision: Precision) -> None: ...
+
+    def lend(self, offset: int, gradient: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool:
+        """The caller keeps a lent gradient alive until the exchange ends."""
+
+    def vote(self, vote: paceline._base.backend.Vote) -> None: ...
+
+    def ready(self, offset: int, weight: float) -> None: ...
+
+    def has_outcome(self) -> bool:
+        """Any thread may call this."""
+
+    def await_mean(self, seconds: float) -> tuple[Outcome, float]:
+        """Also returns the sum of the weights, with `Outcome.MEAN`."""
+
+    def read_mean(self, offset: int, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> None: ...
+
+    def tally(self) -> paceline._base.backend.Tally: ...
+
+    def may_apply(self, norm: float) -> bool: ...
+
+    def pin_step(self) -> None: ...
+
+    def count_overhead(self, seconds: float) -> None: ...
+
+    def end_step(self, sample: Sequence[float]) -> None: ...
+
+    def abort_step(self) -> None: ...
+
+    def begin_merge(self) -> OpenMerge: ...
+
+    def end_merge(self, base_norm: float, hash: int, optimizer_hash: int) -> None: ...
+
+    def base_role(self) -> BaseRole: ...
+
+    def restoring_weights(self) -> StateBuffer | None: ...
+
+    def restoring_state(self) -> StateBuffer | None: ...
+
+    def done(self, weights: StateBuffer | None = None, state: StateBuffer | None = None, essential_bytes: int = 0, is_base: bool = False) -> None:
+        """Ends a snapshot, or without arguments a restore."""
+
+    def report(self, effect: Effect, kind: str, text: str, number: int) -> None: ...
+
+    def send_projection(self, projection: paceline._base.backend.Projection) -> None: ...
+
+    def send_calibrated(self, task: int, nanoseconds: int) -> None: ...
+
+    def send_costs(self, step: int, costs: Sequence[float]) -> None: ...
+
+    def share_decisions(self, decisions: StateBuffer) -> None: ...
+
+    def take_decisions(self) -> StateBuffer | None: ...
+
+    def send_evaluation(self, message: StateBuffer) -> None:
+        """Its arrival ends a wait of the receiver, with `WAIT`."""
+
+    def take_evaluation(self) -> StateBuffer | None: ...
+
+    def count_saved(self, seconds: float) -> None: ...
+
+    def begin_collective(self) -> bool: ...
+
+    def offer(self, weight: float, norm: float) -> None: ...
+
+    def gathered(self) -> None: ...
+
+    def invitation(self) -> paceline._engines.group.Invitation: ...
+
+    def group_store(self, id: int, port: int) -> None: ...
+
+    def group_formed(self, id: int) -> None: ...
+
+    def group_failed(self, id: int, problem: bytes) -> None: ...
+
+class Answer(enum.Enum):
+    WAIT = 0
+
+    TRAIN = 1
+
+    RETURN = 2
+
+    READ = 3
+
+    WRITE = 4
+
+    OVER = 5
+
+    HOLD = 6
+
+    STATE = 7
+
+class Hyperparameters:
+    """How the servers update one parameter group."""
+
+    def __init__(self, *, name: str, momentum: float = 0.0, nesterov: bool = False, weight_decay: float = 0.0, beta1: float = 0.9, beta2: float = 0.999, eps: float = 1e-08, lr: float = 0.0, skipped: Sequence[int] = []) -> None: ...
+
+    @property
+    def lr(self) -> float: ...
+
+class PolicyWorker:
+    """
+    A worker of the parameter server. A method that may answer `WAIT` blocks for up to 100 ms first.
+    """
+
+    @staticmethod
+    def join(description: str, groups: Sequence[Hyperparameters], vectors: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> PolicyWorker: ...
+
+    def drain(self) -> None: ...
+
+    def finish(self, has_failed: bool) -> Answer: ...
+
+    def ending(self) -> Stop: ...
+
+    def leave(self) -> None: ...
+
+    def next(self, until: int) -> tuple[Answer, tuple[int, int]]:
+        """Also returns the first position and the size of the newest batch."""
+
+    def upcoming(self, max_batches: int) -> list[tuple[int, int]]: ...
+
+    def shards(self) -> list[torch.Tensor]:
+        """
+        Returns views of the flat parameters after `READ` or `WRITE`. They are valid until `done`.
+        """
+
+    def done(self) -> None: ...
+
+    def read(self, offset: int, out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool: ...
+
+    def write(self, offset: int, gradient: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> None: ...
+
+    def write_zeros(self, offset: int, count: int) -> None: ...
+
+    def announce(self, offset: int) -> None: ...
+
+    def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float) -> None:
+        """An empty list of groups says that the gradient is not finite."""
+
+    def report_timing(self, step_seconds: float, side_seconds: float, run_seconds: float) -> None: ...
+
+    def report_difference(self, kind: str, text: str) -> None:
+        """The finding is sent with the next push."""
+
+    def report_unchecked(self, kind: str, text: str) -> None:
+        """The finding is sent at once."""
+
+    def start(self) -> str:
+        """
+        Returns the `start` in the description of the run's first script, once `next` has given a batch.
+        """
+
+    def give_state(self, state: StateBuffer | None) -> None:
+        """With None, the run keeps its older state."""
+
+    def first_state(self) -> StateBuffer | None:
+        """
+        Returns the state that the script must load before its first batch, if any.
+        """
+
+    def fetch_optimizer(self) -> None: ...
+
+    def await_optimizer(self, vectors: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], scalars: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> Answer: ...

@@ -1,0 +1,178 @@
+// paceline/python_bridge/exchange.h and policy_worker.h explain these methods.
+
+#include "paceline/algo/optim/optimizer.h"
+#include "paceline/python_bridge/policy_worker.h"
+#include "python/worker/module.h"
+
+namespace paceline::python {
+namespace {
+
+using protocol::Finding;
+using protocol::Hyperparameters;
+using script::PolicyWorker;
+using Answer = script::Exchange::Answer;
+using Batch = std::pair<std::uint64_t, std::uint64_t>;  // Its first position, and their count.
+using PolicyClass = nb::class_<PolicyWorker>;
+
+void bind_hyperparameters(nb::module_& module) {
+  const optim::OptimizerConfig defaults;
+  nb::class_<Hyperparameters>(module, "Hyperparameters",
+                              "How the servers update one parameter group.")
+      .def(
+          "__init__",
+          [](Hyperparameters* self, const std::string& name, double momentum, bool nesterov,
+             double weight_decay, double beta1, double beta2, double eps, float lr,
+             const std::vector<std::uint32_t>& skipped) {
+            new (self) Hyperparameters{
+                lr, {name, momentum, nesterov, weight_decay, beta1, beta2, eps}, skipped};
+          },
+          nb::kw_only(), "name"_a, "momentum"_a = defaults.momentum,
+          "nesterov"_a = defaults.nesterov, "weight_decay"_a = defaults.weight_decay,
+          "beta1"_a = defaults.beta1, "beta2"_a = defaults.beta2, "eps"_a = defaults.eps,
+          "lr"_a = 0.0, "skipped"_a = std::vector<std::uint32_t>())
+      .def_ro("lr", &Hyperparameters::rate);
+}
+
+// The script asks for a batch, and pushes its gradient.
+void bind_batches(PolicyClass& type) {
+  type.def(
+          "next",
+          [](PolicyWorker& self, std::uint64_t until) {
+            const auto [answer, batch] = self.next(until);
+            return std::pair(answer, Batch(batch.begin, batch.count));
+          },
+          "until"_a, kNoGil, "Also returns the first position and the size of the newest batch.")
+      .def(
+          "upcoming",
+          [](PolicyWorker& self, std::size_t max_batches) {
+            std::vector<Batch> batches;
+            for (const auto& [begin, count] : self.exchange().upcoming(max_batches))
+              batches.emplace_back(begin, count);
+            return batches;
+          },
+          "max_batches"_a, kNoGil)
+      .def(
+          "shards",
+          [](PolicyWorker& self) {
+            std::vector<FloatTensor> shards;
+            for (const std::span<float> shard : self.exchange().views()) {
+              if (!shard.empty()) shards.push_back(tensor_over(shard));
+            }
+            return shards;
+          },
+          nb::rv_policy::reference, nb::sig("def shards(self) -> list[torch.Tensor]"),
+          "Returns views of the flat parameters after `READ` or `WRITE`. They are valid until "
+          "`done`.")
+      .def(
+          "done", [](PolicyWorker& self) { self.exchange().done(); }, kNoGil)
+      .def(
+          "read",
+          [](PolicyWorker& self, std::uint64_t offset, const Floats& out) {
+            return self.exchange().read(offset, floats_in(out));
+          },
+          "offset"_a, "out"_a, kNoGil)
+      .def(
+          "write",
+          [](PolicyWorker& self, std::uint64_t offset, const Floats& gradient) {
+            self.exchange().write(offset, gradient.data(), gradient.size());
+          },
+          "offset"_a, "gradient"_a, kNoGil)
+      .def(
+          "write_zeros",
+          [](PolicyWorker& self, std::uint64_t offset, std::uint64_t count) {
+            self.exchange().write(offset, nullptr, count);
+          },
+          "offset"_a, "count"_a, kNoGil)
+      .def(
+          "announce",
+          [](PolicyWorker& self, std::uint64_t offset) { self.exchange().announce(offset); },
+          "offset"_a, kNoGil)
+      .def(
+          "end_step",
+          [](PolicyWorker& self, const std::vector<Hyperparameters>& groups, double weight,
+             float max_norm, float max_value) {
+            self.exchange().end_step(groups, {weight, max_norm, max_value});
+          },
+          "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, kNoGil,
+          "An empty list of groups says that the gradient is not finite.");
+}
+
+// The script tells the run about itself, and they exchange their states.
+void bind_reports(PolicyClass& type) {
+  type.def(
+          "report_timing",
+          [](PolicyWorker& self, double step_seconds, double side_seconds, double run_seconds) {
+            self.tell({protocol::ScriptTiming{step_seconds, side_seconds, run_seconds}});
+          },
+          "step_seconds"_a, "side_seconds"_a, "run_seconds"_a, kNoGil)
+      .def(
+          "report_difference",
+          [](PolicyWorker& self, const std::string& kind, const std::string& text) {
+            self.exchange().report({Finding::Effect::Difference, kind, text});
+          },
+          "kind"_a, "text"_a, kNoGil, "The finding is sent with the next push.")
+      .def(
+          "report_unchecked",
+          [](PolicyWorker& self, const std::string& kind, const std::string& text) {
+            self.tell({Finding{Finding::Effect::Unchecked, kind, text}});
+          },
+          "kind"_a, "text"_a, kNoGil, "The finding is sent at once.")
+      .def(
+          "start", [](PolicyWorker& self) { return decoded(self.exchange().start()); },
+          "Returns the `start` in the description of the run's first script, once `next` has given "
+          "a batch.")
+      .def(
+          "give_state",
+          [](PolicyWorker& self, const StateBuffer* state) {
+            self.tell({protocol::ScriptState{}, payload_in(state)});
+          },
+          "state"_a.none(), kNoGil, "With None, the run keeps its older state.")
+      .def(
+          "first_state",
+          [](PolicyWorker& self) { return buffer_of(self.exchange().take_first_state()); }, kNoGil,
+          "Returns the state that the script must load before its first batch, if any.")
+      .def(
+          "fetch_optimizer", [](PolicyWorker& self) { self.tell({protocol::FetchOptimizer{}}); },
+          kNoGil)
+      .def(
+          "await_optimizer",
+          [](PolicyWorker& self, const Floats& vectors, const Floats& scalars) {
+            return self.await_optimizer(floats_in(vectors), floats_in(scalars));
+          },
+          "vectors"_a, "scalars"_a, kNoGil);
+}
+
+}  // namespace
+
+void bind_policy(nb::module_& module) {
+  nb::enum_<Answer>(module, "Answer")
+      .value("WAIT", Answer::Wait)
+      .value("TRAIN", Answer::Train)
+      .value("RETURN", Answer::Return)
+      .value("READ", Answer::Read)
+      .value("WRITE", Answer::Write)
+      .value("OVER", Answer::Over)
+      .value("HOLD", Answer::Hold)
+      .value("STATE", Answer::State);
+  bind_hyperparameters(module);
+  PolicyClass type(module, "PolicyWorker",
+                   "A worker of the parameter server. A method that may answer `WAIT` blocks for "
+                   "up to 100 ms first.");
+  type.def_static(
+          "join",
+          [](const std::string& description, const std::vector<Hyperparameters>& groups,
+             const Floats& vectors) {
+            return *joined(
+                [&] { return PolicyWorker::join(description, groups, floats_in(vectors)); });
+          },
+          "description"_a, "groups"_a, "vectors"_a)
+      .def("drain", &PolicyWorker::drain, kNoGil)
+      .def("finish", &PolicyWorker::finish, "has_failed"_a, kNoGil)
+      .def(
+          "ending", [](PolicyWorker& self) { return self.exchange().ending(); }, kNoGil)
+      .def("leave", &PolicyWorker::leave, kNoGil);
+  bind_batches(type);
+  bind_reports(type);
+}
+
+}  // namespace paceline::python
