@@ -95,7 +95,8 @@ void bind_watchdog(nb::module_& module) {
   nb::class_<Watchdog>(module, "Watchdog", nb::never_destruct(), "See paceline/runtime/watchdog.h.")
       .def_static("instance", &Watchdog::instance, nb::rv_policy::reference)
       .def_static("stack_signal", &os::stack_signal)
-      .def("mark", &Watchdog::mark, "activity"_a)
+      // It blocks during a restart, while another thread needs the GIL to give the replica.
+      .def("mark", &Watchdog::mark, "activity"_a, kNoGil)
       .def("await_interrupt", &Watchdog::await_interrupt, kNoGil)
       .def("stacks_are_logged", &Watchdog::stacks_are_logged, kNoGil)
       .def("release", &Watchdog::release, kNoGil);
