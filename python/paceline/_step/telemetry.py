@@ -32,6 +32,7 @@ from paceline.errors import InvalidArgument
 
 _MAX_NAME = 128  # protocol::kMaxMetricName, in bytes.
 _MAX_HELD = 4096  # Limit for waiting values. The recorder drops further values.
+_MAX_STEPS = 2**63  # A longer training, such as `paceline.epochs(sys.maxsize)`, counts as endless.
 _NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
 _INTERVAL = 1.0  # Seconds between two reads from a GPU.
 
@@ -271,9 +272,8 @@ class Recorder:
             if self._offset
             else max(0, progress.run_start)
         )
-        self._sender.describe(
-            name.encode()[:_MAX_NAME], used, total, steps and self._offset + steps, epoch_steps, first, progress.period
-        )
+        total_steps = self._offset + steps if 0 < steps < _MAX_STEPS else 0
+        self._sender.describe(name.encode()[:_MAX_NAME], used, total, total_steps, epoch_steps, first, progress.period)
 
     def _lengths(self) -> tuple[int, int]:
         """Returns the optimizer steps of the training and of an epoch. Each is 0 if it is unknown."""
