@@ -210,7 +210,7 @@ from paceline._engines import collective
 from paceline._state import tensors
 from paceline._step.gradients import GradientAverager
 
-tensors._BUCKET = collective._SEGMENT = 1000
+tensors._BUCKET = collective._MAX_SEGMENT = 1000
 weights = torch.nn.ParameterList(
     torch.zeros(1000, dtype=dtype, device="sim") for dtype in [torch.bfloat16, torch.float32] * 10
 )
