@@ -11,7 +11,7 @@ Result<protocol::Enroll> enroll_of(const nlohmann::json& description) {
                           .tensors = tensors_of(description),
                           .untrained = description.at("untrained"),
                           .units = description.at("units"),
-                          .min_part = description.at("least"),
+                          .min_part = description.at("min_part"),
                           .grain = description.at("grain"),
                           .capacity = description.at("capacity"),
                           .epoch_steps = description.at("epoch_steps"),

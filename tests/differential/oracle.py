@@ -10,7 +10,7 @@ import torch
 
 from differential.cases import EPOCH_STEPS
 
-_LEAST_SHARED_STEPS = 3
+_MIN_SHARED_STEPS = 3
 _TOLERANCE = 2e-5  # Absolute and relative. One lost sample moves a weight by about 1e-3.
 _ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_MODE")
 # These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those
@@ -45,7 +45,7 @@ def shortfalls(case, shared):
     if not case.is_healthy:
         return found
     steps = shared_steps(shared)
-    if len(steps) < _LEAST_SHARED_STEPS:
+    if len(steps) < _MIN_SHARED_STEPS:
         found.append(f"the workers have shared only {len(steps)} steps")
     if case.day == "calm":
         if shared.summary["verdict"] not in ("same", "similar"):

@@ -173,8 +173,8 @@ class FakeBackend:
             enrollment.auditing.can_add_dry_runs,
             enrollment.grain,
         )
-        size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.least))
-        cut = max(enrollment.least, size // 3)
+        size = min(self.units, 2 * grain if grain > 1 else max(6, 2 * enrollment.min_part))
+        cut = max(enrollment.min_part, size // 3)
         self.tasks = [AuditTask(0, 0, size), AuditTask(1, 0, cut), AuditTask(2, cut, size)]
         self.begin_phase(enrollment, replica)
         self.step = next(step for step in itertools.count() if self.rank < len(run.shares(step)))

@@ -50,7 +50,7 @@ class Enrollment:
     """Describes the script's steps to the run. The fields up to `batching` are those of `protocol::Enroll`."""
 
     units: int
-    least: int
+    min_part: int
     grain: int
     capacity: int
     epoch_steps: int

@@ -117,7 +117,8 @@ class PolicyBackend:
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
-        self._step_positions = enrollment.units if 2 * enrollment.least <= enrollment.units <= _MAX_POSITIONS else 1
+        is_divisible = 2 * enrollment.min_part <= enrollment.units <= _MAX_POSITIONS
+        self._step_positions = enrollment.units if is_divisible else 1
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._stopwatch = Stopwatch()
         self._timing_due = 0.0  # Age of the training at which the run gets the next times.
@@ -277,7 +278,7 @@ class PolicyBackend:
                 "epoch_step": progress.run_start - progress.epoch_start if self._enrollment.epoch_steps else 0,
                 "batch_size": self._enrollment.samples or None,
                 "batch_positions": self._step_positions,
-                "least_part": self._enrollment.least,
+                "least_part": self._enrollment.min_part,
                 "shuffling": _shuffling_text(self._replica.order),
                 "batching": self._enrollment.batching,
             },

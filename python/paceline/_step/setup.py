@@ -236,7 +236,7 @@ class Setup:
         reads_ahead = -(-self.reader.depth // division.accumulation) if self.reader else 0
         return Enrollment(
             units=division.units,
-            least=min_part,
+            min_part=min_part,
             grain=self.grain,
             capacity=self._capacity(),
             can_accumulate=self.can_cut,
