@@ -107,7 +107,7 @@ def test_a_run_that_is_not_there_or_has_no_summary(refused, runs):
 def test_report_compares_in_one_file(paceline, refused, runs, tmp_path):
     names = ["20260101-000000-bsp-1", "20260102-000000-asp-1"]
     done = paceline("report", *names, "-o", "out.html")
-    assert done.code == 0 and "60.3 s" in done.out
+    assert done.code == 0 and "60.3s" in done.out
     html = (tmp_path / "out.html").read_text()
     assert '"label":"bsp"' in html and '"label":"asp"' in html
     assert paceline("report", *names, "--json").json["report"] == "report.html"
