@@ -1,10 +1,10 @@
 # A Kubernetes Job that tolerates the eviction of any pod.
 #
-#   kubectl create secret generic paceline --from-literal=page=$(openssl rand -hex 16)
+#   kubectl create secret generic paceline --from-literal=dashboard=$(openssl rand -hex 16)
 #   kubectl apply -f examples/kubernetes.yaml
 #   kubectl port-forward job/paceline 9090       the dashboard is then at http://localhost:9090/?token=TOKEN
 #
-# `kubectl get secret paceline -o jsonpath='{.data.page}' | base64 -d` prints TOKEN. The last manifest is for Prometheus.
+# `kubectl get secret paceline -o jsonpath='{.data.dashboard}' | base64 -d` prints TOKEN. The last manifest is for Prometheus.
 # Tests check the schemas, and run the Job's command on simulated hosts. The manifests are untested on a real cluster.
 #
 # The pods find each other through the volume, and the model is saved there, in runs/latest. The volume must preserve
@@ -63,20 +63,20 @@ spec:
               valueFrom:
                 secretKeyRef:
                   name: paceline
-                  key: page
+                  key: dashboard
           ports:
             - name: run
               containerPort: 7077
-            - name: page
+            - name: dashboard
               containerPort: 9090
           readinessProbe:
             httpGet:
               path: /healthz
-              port: page
+              port: dashboard
           livenessProbe:
             httpGet:
               path: /healthz
-              port: page
+              port: dashboard
             timeoutSeconds: 10
             failureThreshold: 6
           resources:
@@ -107,10 +107,10 @@ spec:
   selector:
     run: paceline
   ports:
-    - name: page
+    - name: dashboard
       port: 9090
 ---
-# Add this job to your Prometheus. Mount the Secret's key `page` there, as /etc/paceline/page.
+# Add this job to your Prometheus. Mount the Secret's key `dashboard` there, as /etc/paceline/dashboard.
 # Each pod reports the whole run, so query with `max without (instance) (...)`, not with `sum`.
 apiVersion: v1
 kind: ConfigMap
@@ -121,7 +121,7 @@ data:
     scrape_configs:
       - job_name: paceline
         authorization:
-          credentials_file: /etc/paceline/page
+          credentials_file: /etc/paceline/dashboard
         dns_sd_configs:
           - names: [paceline-pages.default.svc.cluster.local]
             type: A

@@ -119,7 +119,7 @@ def two_workers():
 
 GENERATED = {
     "docs/reference/cli.md": {"commands": commands},
-    "docs/reference/policies.md": {"policies": policies_table},
+    "docs/how-to/choose-a-policy.md": {"policies": policies_table},
     "docs/reference/config.md": {"keys": keys},
     "docs/explanation/synchronisation.md": {"two_workers": two_workers},
 }

@@ -8,11 +8,13 @@ import paceline_docs as docs
 def test_each_quoted_message_is_in_one_source_file():
     paths = [
         *(docs.ROOT / "python/paceline").rglob("*.py"),
+        *(docs.ROOT / "python/worker").glob("*.cc"),
         *(docs.ROOT / "paceline").rglob("*.cc"),
         *(docs.ROOT / "paceline/page/web").glob("*.js"),
     ]
     # A long message is written as several literals, one on each line.
     sources = [re.sub(r'"\s*\n\s*f?"', "", path.read_text()) for path in paths if not path.name.endswith("_test.cc")]
+    sources = [re.sub(r"(^|\s)(//|#) .*", "", text) for text in sources]  # A comment may keep an old wording.
     quotes = re.findall(r"^> (.*)", (docs.ROOT / "docs/troubleshooting.md").read_text(), re.M)
     assert len(quotes) > 30
     assert [

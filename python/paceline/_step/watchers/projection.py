@@ -41,5 +41,5 @@ def project(tensors: Iterable[torch.Tensor | None]) -> torch.Tensor:
 
 @functools.cache
 def _signs(device: torch.device) -> torch.Tensor:
-    """NumPy promises that `RandomState` gives the same numbers in all versions."""
+    """NumPy guarantees that `RandomState` gives the same numbers in all versions."""
     return torch.from_numpy(numpy.random.RandomState(0).choice([-1.0, 1.0], _WIDTH * _COLUMNS)).float().to(device)
