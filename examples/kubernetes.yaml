@@ -4,7 +4,8 @@
 #   kubectl apply -f examples/kubernetes.yaml
 #   kubectl port-forward job/paceline 9090       the dashboard is then at http://localhost:9090/?token=TOKEN
 #
-# `kubectl get secret paceline -o jsonpath='{.data.dashboard}' | base64 -d` prints TOKEN. The last manifest is for Prometheus.
+# `kubectl get secret paceline -o jsonpath='{.data.dashboard}' | base64 -d` prints TOKEN.
+# The last manifest is for Prometheus.
 # Tests check the schemas, and run the Job's command on simulated hosts. The manifests are untested on a real cluster.
 #
 # The pods find each other through the volume, and the model is saved there, in runs/latest. The volume must preserve
