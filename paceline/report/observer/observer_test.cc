@@ -418,7 +418,7 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   EXPECT_THAT(advice(status, {}),
               HasSubstr("wait 30% of the time, mostly for laptop: with `--sync elastic_bsp`"));
   status["workers"][0]["sits_out"] = true;
-  EXPECT_THAT(advice(status, {}), HasSubstr("sit out"));
+  EXPECT_THAT(advice(status, {}), HasSubstr("are idle"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
   EXPECT_THAT(advice(status, {.has_network = true}), HasSubstr("a faster network"));
   status["mode"] = "exact";

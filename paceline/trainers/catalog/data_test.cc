@@ -266,7 +266,7 @@ TEST(Unzip, GivesExactlyTheContentOrNothing) {
               HasSubstr("cut off"));
   Bytes more = packed;
   more.push_back(0);
-  EXPECT_THAT(unzip(more, 5000).error().what, HasSubstr("behind"));
+  EXPECT_THAT(unzip(more, 5000).error().what, HasSubstr("bytes after"));
   Bytes other = packed;
   other[packed.size() - 6] ^= 1;  // in the CRC
   EXPECT_FALSE(unzip(other, 5000));
