@@ -96,7 +96,7 @@ lab::Training training_of(const launch::ConfigArgs& args) {
   auto training = lab::training_of(*loaded, args, [](const store::RunSpec& its) {
     return Result<lab::MakeSources>(
         fail(Code::InvalidArgument,
-             cat(its.model.name, " needs LibTorch, which the laboratory in Python lacks"),
+             cat(its.model.name, " needs LibTorch, which the simulator in Python lacks"),
              "take softmax, mlp_small or mlp, or `paceline sim --train` with a policy in C++",
              "model.name"));
   });

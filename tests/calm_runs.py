@@ -7,7 +7,7 @@ one.
 import json
 import re
 
-MOST_LINES = 10
+MAX_LINES = 10
 
 PROGRESS = (
     r"step \d+\b",
@@ -59,4 +59,4 @@ def check_lines(errors, folder):
     plans = [message for message in messages if _is_any(PLANS, message)]
     others = [message for message in messages if not _is_any(PROGRESS + PLANS + DELAYS, message)]
     counted = "\n".join(plans[:1] + others)
-    assert len(counted.splitlines()) <= MOST_LINES, counted
+    assert len(counted.splitlines()) <= MAX_LINES, counted

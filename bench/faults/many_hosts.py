@@ -85,7 +85,7 @@ class Run:
 
     def _start(self, i, command, *words):
         self.folders[i] = self.base / f"{next(self._numbers)}-host-{i}"
-        self.agents[i] = self.hosts.start(i, self.folders[i], live.PACELINE, command, "--page", "off", *words)
+        self.agents[i] = self.hosts.start(i, self.folders[i], live.PACELINE, command, "--dashboard", "off", *words)
 
     def join(self, i, at):
         self._start(

@@ -105,7 +105,7 @@ class Cluster:
         folder.mkdir()
         log = self._stack.enter_context((folder / "log").open("w"))
         counter = ["env", f"LD_PRELOAD={self._folder / 'count.so'}", f"MESSAGE_COUNTS={self._counts}"]
-        line = [*self._hosts[number], *counter, self._folder / "paceline", command, "--page", "off", *words]
+        line = [*self._hosts[number], *counter, self._folder / "paceline", command, "--dashboard", "off", *words]
         agent = self._stack.enter_context(live.process(*line, cwd=folder, stdout=log, stderr=log))
         self._stack.callback(agent.kill)  # After an error, the hosts would otherwise leave one by one.
         self._agents.append(agent)

@@ -261,7 +261,7 @@ def _ways(case: Case, program: str, with_ddp: bool) -> dict[str, list[list[str]]
         options = [] if count > 1 else ["-np", "2"]
     else:
         ways = {"one worker": [[sys.executable, *script, "alone"]]}
-        options = ["-np", "2", "--page", "off", "--exchange", case.exchange, "--set", "sync.force_sharing=true"]
+        options = ["-np", "2", "--dashboard", "off", "--exchange", case.exchange, "--set", "sync.force_sharing=true"]
     if with_ddp and case != OUT_OF_MEMORY:
         ways["DDP"] = [[sys.executable, *script, "DDP", rank] for rank in "01"]
     return ways | {"Paceline": [[program, "run", *options, *script, "Paceline"]]}

@@ -112,7 +112,7 @@ def test_a_report(paceline, tmp_path):
 def test_a_report_shows_each_step(paceline, tmp_path):
     paceline("sim", "--cluster", "uneven4", "--steps", 40, "--compare", "bsp,asp,elastic_bsp", "--report", "r.html")
     for run in data_of(tmp_path / "r.html")["runs"]:
-        computing = [rank for rank, occupation, *_ in run["timeline"]["spans"] if occupation == 0]
+        computing = [rank for rank, state, *_ in run["timeline"]["spans"] if state == 0]
         assert [computing.count(rank) for rank in range(4)] == [worker["steps"] for worker in run["status"]["workers"]]
 
 

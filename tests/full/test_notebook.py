@@ -1,4 +1,4 @@
-"""examples/laboratory.ipynb does what it says."""
+"""examples/simulator.ipynb does what it says."""
 
 import os
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.full
 def test_a_policy_of_ones_own_wins(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(BUILD / "python"))
     monkeypatch.setenv("MPLBACKEND", "module://matplotlib_inline.backend_inline")
-    notebook = nbformat.read(ROOT / "examples/laboratory.ipynb", as_version=4)
+    notebook = nbformat.read(ROOT / "examples/simulator.ipynb", as_version=4)
     NotebookClient(notebook, timeout=300, resources={"metadata": {"path": os.getcwd()}}).execute()
     said = "".join(output.get("text", "") for cell in notebook.cells for output in cell.get("outputs", []))
     assert "The fastest is pairs." in said

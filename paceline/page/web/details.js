@@ -91,12 +91,12 @@ function showTime({ runs }) {
   const advice = (run) => run.status.advice && el("p.advice", sentence(run.status.advice));
   const single = (run, shares) => [
     timeBar(shares),
-    el("div.shares", OCCUPATIONS.map((name, i) => (i < AWAY || shares[i] > 0)
-      && el("div", el("div.label", el(`i.${name}`), OCCUPATION_WORDS[i]), bigValue(percentText(shares[i]))))),
+    el("div.shares", WORKER_STATES.map((name, i) => (i < AWAY || shares[i] > 0)
+      && el("div", el("div.label", el(`i.${name}`), WORKER_STATE_WORDS[i]), bigValue(percentText(shares[i]))))),
     advice(run),
   ];
   const compared = (run, shares) => el("div.compared",
-    el("div.ends", runName(run), el("span.note", OCCUPATION_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
+    el("div.ends", runName(run), el("span.note", WORKER_STATE_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${percentText(shares[i])} ${name}` : [])).join(" · "))),
     timeBar(shares), advice(run));
   const known = runs.filter((run) => run.timeShares());
   section("time", "Time breakdown", null, known.map((run) => (runs.length > 1 ? compared : single)(run, run.timeShares())), stalenessCharts(runs));

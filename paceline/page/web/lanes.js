@@ -59,7 +59,7 @@ class LaneView {
     this.gap = this.pitch >= 24 ? 6 : this.pitch >= 12 ? 3 : this.pitch >= 8 ? 1 : this.pitch * devicePixelRatio >= 8 ? 0.5 : 0;
     this.orderRows();
     this.bottom = LANES_TOP + count * this.pitch - this.gap;
-    this.colours = OCCUPATIONS.map(cssValue);
+    this.colours = WORKER_STATES.map(cssValue);
     this.font = cssValue("font");
     fill(this.title, isCompared && runName(run));
     const shares = run.timeShares();
@@ -138,10 +138,10 @@ class LaneView {
   drawColumn(ctx, x0, x1, y, height, parts) {
     const [left, all] = [toPixel(x0), sum(parts)];
     let bottom = y + height;
-    parts.forEach((part, occupation) => {
+    parts.forEach((part, workerState) => {
       if (!(part > 0)) return;
       const top = bottom - (height * part) / all;
-      ctx.fillStyle = this.colours[occupation];
+      ctx.fillStyle = this.colours[workerState];
       ctx.fillRect(left, toPixel(top), toPixel(x1) - left, toPixel(bottom) - toPixel(top));
       bottom = top;
     });
@@ -176,16 +176,16 @@ class LaneView {
   }
 
   drawSpans(ctx, spans, y, height) {
-    for (const { occupation, begin, end } of spans) {
+    for (const { workerState, begin, end } of spans) {
       const x = toPixel(Math.max(this.xAt(begin), this.left - 8));
       const width = toPixel(Math.min(this.xAt(end), this.left + this.width + 8)) - x;
-      ctx.fillStyle = this.colours[occupation];
+      ctx.fillStyle = this.colours[workerState];
       if (width >= 5 && height >= 8 && ctx.roundRect) {
         ctx.beginPath();
         ctx.roundRect(x, y, width - 1, height, Math.min(3, width / 4));
         ctx.fill();
       } else {
-        ctx.fillRect(x, y, width >= 8 && occupation === COMPUTING ? width - 1 / devicePixelRatio : width, height);
+        ctx.fillRect(x, y, width >= 8 && workerState === COMPUTING ? width - 1 / devicePixelRatio : width, height);
       }
     }
   }
@@ -194,9 +194,9 @@ class LaneView {
     this.isDense = true;
     const columns = [];
     const [first, last] = [Math.max(this.xAt(spans[0].begin), this.left), Math.min(this.xAt(spans.at(-1).end), this.left + this.width)];
-    for (const { occupation, begin, end } of spans) {
+    for (const { workerState, begin, end } of spans) {
       const [x0, x1] = [begin, end].map((seconds) => (clamp(this.xAt(seconds), first, last) - first) / COLUMN_WIDTH);
-      for (let i = Math.floor(x0); i < x1; i++) (columns[i] ??= OCCUPATIONS.map(() => 0))[occupation] += Math.min(x1, i + 1) - Math.max(x0, i);
+      for (let i = Math.floor(x0); i < x1; i++) (columns[i] ??= WORKER_STATES.map(() => 0))[workerState] += Math.min(x1, i + 1) - Math.max(x0, i);
     }
     columns.forEach((parts, i) => this.drawColumn(ctx, first + i * COLUMN_WIDTH, Math.min(last, first + (i + 1) * COLUMN_WIDTH), y, height, parts));
   }
@@ -246,7 +246,7 @@ class LaneView {
     ctx.fillStyle = cssValue("track");
     ctx.fillRect(this.left, 2, this.width, STRIP_HEIGHT);
     for (let i = 0; i < largest(run.buckets.map((lane) => lane.length)); i++) {
-      const parts = OCCUPATIONS.map((_, occupation) => sum(run.buckets.map((lane) => lane[i]?.[occupation] ?? 0)));
+      const parts = WORKER_STATES.map((_, workerState) => sum(run.buckets.map((lane) => lane[i]?.[workerState] ?? 0)));
       this.drawColumn(ctx, xAt(i * run.bucketSeconds), xAt(Math.min(run.end, (i + 1) * run.bucketSeconds)), 2, STRIP_HEIGHT, parts);
     }
     const width = Math.max(4, xAt(this.to) - xAt(this.from));
@@ -264,7 +264,7 @@ class LaneView {
     const rank = this.rows[Math.floor((y - LANES_TOP + this.gap / 2) / this.pitch)];
     if (rank === undefined) return null;
     const title = (note) => el("div.note", `${run.workerName(rank)}, ${note}`);
-    const rows = (shares) => OCCUPATION_WORDS.map((name, i) => shares[i] > 0 && tooltipRow(this.colours[i], name, percentText(shares[i] / sum(shares))));
+    const rows = (shares) => WORKER_STATE_WORDS.map((name, i) => shares[i] > 0 && tooltipRow(this.colours[i], name, percentText(shares[i] / sum(shares))));
     if (x < this.left || x > this.left + this.width) {
       const shares = sharesOf(run.byRank.get(rank)?.seconds);
       return shares && [title("in the whole run"), rows(shares)];
@@ -276,7 +276,7 @@ class LaneView {
       const length = span.end - span.begin;
       const isLeftOut = run.leftOutBetween(rank, seconds, seconds).length > 0;
       return [title(`at ${clockText(span.begin, Math.min(1, length))}${isLeftOut ? ", left out of the training" : ""}`),
-        tooltipRow(this.colours[span.occupation], OCCUPATION_WORDS[span.occupation], durationText(length))];
+        tooltipRow(this.colours[span.workerState], WORKER_STATE_WORDS[span.workerState], durationText(length))];
     }
     const i = Math.floor(seconds / run.bucketSeconds);
     const bucket = run.buckets[rank]?.[i];

@@ -1,9 +1,9 @@
 // A Run holds one entry of `runs` (docs/reference/json.md, "Dashboard data"), and the spans of earlier answers.
 
-const OCCUPATIONS = ["computing", "sending", "waiting", "away", "late", "catching_up"];
+const WORKER_STATES = ["computing", "sending", "waiting", "away", "late", "catching_up"];
 const [COMPUTING, SENDING, WAITING, AWAY] = [0, 1, 2, 3];
-const OCCUPATION_WORDS = OCCUPATIONS.map((name) => name.replace("_", " "));
-const MOST_SPANS = 100000; // A page that stays open forgets older spans.
+const WORKER_STATE_WORDS = WORKER_STATES.map((name) => name.replace("_", " "));
+const MAX_SPANS = 100000; // A page that stays open forgets older spans.
 const RUN_COLOURS = 8;
 
 // Returns the index of the first item that passes the test. All later items must pass it too.
@@ -17,14 +17,14 @@ function firstIndex(items, passes) {
   return low;
 }
 
-// Turns the seconds of each occupation into a list of shares. Returns null if nothing is known.
+// Turns the seconds of each state into a list of shares. Returns null if nothing is known.
 function sharesOf(seconds) {
-  const parts = OCCUPATIONS.map((name) => seconds?.[name]);
+  const parts = WORKER_STATES.map((name) => seconds?.[name]);
   return parts.every(isNumber) && sum(parts) > 0 ? parts.map((part) => part / sum(parts)) : null;
 }
 
 class Run {
-  spans = new Map();  // For each rank, a sorted list of {occupation, begin, end}.
+  spans = new Map();  // For each rank, a sorted list of {workerState, begin, end}.
   leftOut = new Map();  // For each rank, a sorted list of {begin, end} of work that the run has not used.
   barriers = [];
 
@@ -63,16 +63,16 @@ class Run {
 
   // A span that went on arrives again, so a new span replaces what it overlaps.
   addSpans(spans) {
-    const valid = spans.filter(([, occupation, begin, end]) => OCCUPATIONS[occupation] && end > begin);
-    for (const [rank, occupation, begin, end] of valid.sort((a, b) => a[2] - b[2])) {
+    const valid = spans.filter(([, workerState, begin, end]) => WORKER_STATES[workerState] && end > begin);
+    for (const [rank, workerState, begin, end] of valid.sort((a, b) => a[2] - b[2])) {
       if (!this.spans.has(rank)) this.spans.set(rank, []);
       const lane = this.spans.get(rank);
       while (lane.length && lane.at(-1).begin >= begin) lane.pop();
       const last = lane.at(-1);
       if (last?.end > begin) last.end = begin;
-      lane.push({ occupation, begin, end });
+      lane.push({ workerState, begin, end });
     }
-    const most = Math.ceil(MOST_SPANS / this.spans.size);
+    const most = Math.ceil(MAX_SPANS / this.spans.size);
     for (const lane of this.spans.values()) lane.splice(0, lane.length - most);
   }
 
@@ -82,7 +82,7 @@ class Run {
       const lane = this.leftOut.get(rank);
       if (end > (lane.at(-1)?.end ?? 0)) lane.push({ begin, end });
     }
-    const most = Math.ceil(MOST_SPANS / this.leftOut.size);
+    const most = Math.ceil(MAX_SPANS / this.leftOut.size);
     for (const lane of this.leftOut.values()) lane.splice(0, lane.length - most);
   }
 
@@ -93,7 +93,7 @@ class Run {
 
   addBarriers(barriers) {
     const last = this.barriers.at(-1) ?? -Infinity;
-    this.barriers = this.barriers.concat(barriers.filter((at) => at > last)).slice(-MOST_SPANS);
+    this.barriers = this.barriers.concat(barriers.filter((at) => at > last)).slice(-MAX_SPANS);
   }
 
   workerName(rank) {
@@ -103,7 +103,7 @@ class Run {
   // Returns the shares of all workers' time, or null.
   timeShares() {
     const total = (name) => [name, sum(this.workers.map((worker) => worker.seconds?.[name] ?? 0))];
-    return sharesOf(this.status.time) ?? sharesOf(Object.fromEntries(OCCUPATIONS.map(total)));
+    return sharesOf(this.status.time) ?? sharesOf(Object.fromEntries(WORKER_STATES.map(total)));
   }
 
   // Returns a field that the summary or the status has.
@@ -117,10 +117,10 @@ const isAbsent = (run, worker) => worker.present === false && !isOver(run);
 const isBehind = (worker) => ["late", "catching_up"].includes(worker.state);
 const runName = (run) => el("span.run", el("i", { style: `background: var(--${run.colour})` }), run.label);
 
-// Returns a bar that shows the shares of the occupations.
+// Returns a bar that shows the shares of the states.
 function timeBar(shares) {
-  const text = OCCUPATION_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${name} ${percentText(shares[i])}` : [])).join(", ");
-  const parts = OCCUPATIONS.map((name, i) => shares[i] >= 0.002 && el(`i.${name}`, { style: `flex-grow: ${(1000 * shares[i]).toFixed()}` }));
+  const text = WORKER_STATE_WORDS.flatMap((name, i) => (shares[i] > 0 ? `${name} ${percentText(shares[i])}` : [])).join(", ");
+  const parts = WORKER_STATES.map((name, i) => shares[i] >= 0.002 && el(`i.${name}`, { style: `flex-grow: ${(1000 * shares[i]).toFixed()}` }));
   return el("div.split", { role: "img", "aria-label": text, title: text }, parts);
 }
 

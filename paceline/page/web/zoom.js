@@ -6,7 +6,7 @@ const SHORTEST_WINDOW_SECONDS = 0.002;
 // Returns the seconds in which one sees the rhythm of a run: a number of steps, and several barriers.
 function naturalWidth(run) {
   const typicalGap = (times) => median(times.slice(1).map((time, i) => time - times[i]));
-  const starts = (lane) => lane.slice(-200).filter((span) => span.occupation === COMPUTING).map((span) => span.begin);
+  const starts = (lane) => lane.slice(-200).filter((span) => span.workerState === COMPUTING).map((span) => span.begin);
   const step = median([...run.spans.values()].map((lane) => typicalGap(starts(lane))).filter(isNumber));
   if (!(step > 0)) return 30;
   const least = (run.ranks.length > 32 ? 0.5 : 1) * STEPS_SHOWN * step;

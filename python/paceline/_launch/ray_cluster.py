@@ -357,7 +357,7 @@ class _Machine:
     def run(self, options: list[str]) -> _State:
         address = _own_host()
         # It would listen on this node's loopback.
-        page = [] if any(option.startswith(("--dashboard", "--page")) for option in options) else ["--page=off"]
+        page = [] if any(option.startswith(("--dashboard", "--page")) for option in options) else ["--dashboard=off"]
         self._start(
             [self._command.name, f"--open={address}:0", *page, *options], f"{address}:0/{secrets.token_hex(16)}"
         )
@@ -367,7 +367,7 @@ class _Machine:
         if not (self._own / "latest").exists():
             self._terminate()
             self._joins = token
-            self._start(["join", "--page=off"], token)
+            self._start(["join", "--dashboard=off"], token)
 
     def poll(self) -> _State:
         # It comes first, so that no last report is missed.

@@ -122,7 +122,11 @@ class Workspace:
             )
 
     def join(self, paceline: Sequence[str], words: Sequence[str], token: str, variables: Mapping[str, str]) -> None:
-        options = ["--page=off", f"--set=run.dir={self.path}/results/{self.run}/runs", "--set=cluster.join_timeout=60"]
+        options = [
+            "--dashboard=off",
+            f"--set=run.dir={self.path}/results/{self.run}/runs",
+            "--set=cluster.join_timeout=60",
+        ]
         self._call("start", token, exports(variables), *paceline, "join", "-", *options, *words)
 
     def follow(self, offset: int, name: str = "out") -> Iterator[bytes]:

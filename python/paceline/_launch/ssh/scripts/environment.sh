@@ -3,7 +3,7 @@
 # Manages the entries in the cache's envs/. environment.py describes them.
 
 # describe_host ENVS: prints the processor, glibc's version, the GPU's driver, PATH, and the names of the complete entries.
-# Unequal hosts may share one home folder, so the driver is a part of an environment's name.
+# Different hosts may share one home folder, so the driver is a part of an environment's name.
 describe_host() {
   mkdir -p "$1" && cd "$1"
   libc=$(getconf GNU_LIBC_VERSION) || { echo "Paceline needs Linux with glibc; use another system or image there" >&2; exit 1; }
@@ -46,7 +46,7 @@ list_missing_libraries() {
 }
 
 # install_compiler ENTRY UV PYTHON PIN: creates ENTRY/cc. Zig's wheel has Clang, a linker and the headers of glibc.
-# Unequal hosts may share Triton's cache, so the code must suit every processor.
+# Different hosts may share Triton's cache, so the code must suit every processor.
 install_compiler() {
   part=$(mktemp -d "$(dirname "$1")/part-XXXXXXXX")
   trap 'rm -rf "$part"' EXIT
