@@ -10,7 +10,7 @@ import sys
 import venv
 
 import pytest
-from conftest import DEADLINE, ENVIRONMENT, ROOT, processes_of, start_script, wait_for_file
+from conftest import BUILD, DEADLINE, ENVIRONMENT, processes_of, start_script, wait_for_file
 
 
 @pytest.mark.full
@@ -57,7 +57,7 @@ def test_the_script_learns_from_files(tmp_path, data):
     for path in data.glob("*-ubyte"):  # The first 1,280 images make ten batches.
         size = 16 + 1280 * 784 if "images" in path.name else 8 + 1280
         (tmp_path / f"{path.name}.gz").write_bytes(gzip.compress(path.read_bytes()[:size], 1))
-    variables = ENVIRONMENT | {"PYTHONPATH": f"{ROOT}/python:{ENVIRONMENT['PYTHONPATH']}"}
+    variables = ENVIRONMENT | {"PYTHONPATH": f"{BUILD}/python:{ENVIRONMENT['PYTHONPATH']}"}
     subprocess.run(
         [sys.executable, "-m", "paceline._demo.train", "--data", tmp_path], cwd=tmp_path, env=variables, check=True
     )
