@@ -50,11 +50,10 @@ print("steps:", trainer.state.global_step)
 
 class LocalCluster(Cluster):
     def add_node(self, **options):
-        """A node deletes the job's folder before it unpacks it.
-
-        Real nodes share no disk, so each one gets its own place.
-        """
-        return super().add_node(runtime_env_dir_name=f"resources-{uuid.uuid4().hex[:8]}", **options)
+        """A node deletes the job's folder before it unpacks it. Real nodes share no disk, so each gets its own."""
+        if self.head_node:  # The driver needs the default folder, which the head creates.
+            options["runtime_env_dir_name"] = f"resources-{uuid.uuid4().hex[:8]}"
+        return super().add_node(**options)
 
 
 @pytest.fixture
