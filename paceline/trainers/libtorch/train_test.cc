@@ -175,8 +175,7 @@ TEST(Task, RefusesWhatCannotBeTrained) {
     return make_source(std::move(task)).error().what;
   };
   EXPECT_THAT(refusal({"view", small.weight.view({4})}), HasSubstr("share memory"));
-  EXPECT_THAT(refusal({"wave", at::zeros({1}, at::kComplexFloat)}),
-              HasSubstr("wave holds values"));
+  EXPECT_THAT(refusal({"wave", at::zeros({1}, at::kComplexFloat)}), HasSubstr("wave holds values"));
   EXPECT_FALSE(make_source(Task{}));
   EXPECT_FALSE(
       make_evaluation(small.task()).value()->evaluate(std::vector<float>(10)).value().loss);
