@@ -12,6 +12,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/net/asio.h"
+#include "paceline/net/route_table.h"
 #include "tests/fixtures/net/raw_socket.h"
 #include "tests/fixtures/net/test_host.h"
 
@@ -222,13 +223,14 @@ TEST_F(GatewayTest, AFloodOfIdleConnectionsEvictsOnlyItself) {
   testing::allow_many_sockets();
   const std::string address = hosts_[0].gateway->address();
   auto proven = ask_and_wait({.token = "token"});
+  const auto deadline = std::chrono::steady_clock::now() + kOpeningTimeout;
   const RawSocket slow = RawSocket::connected(address);
   std::vector<RawSocket> flood;
   for (int i = 0; i < 1000; ++i) flood.push_back(RawSocket::connected(address, "127.0.0.2"));
   ASSERT_TRUE(flood.back().good());
   EXPECT_EQ(ask({.token = "token"}), "who: guest at 127.0.0.1");
-  // On a busy machine, all may have missed their deadline by now. The oldest one missed it first.
-  EXPECT_TRUE(!slow.has_ended() || flood.back().has_ended());
+  // On a busy machine, the slow connection may have missed its own deadline by now.
+  EXPECT_TRUE(!slow.has_ended() || std::chrono::steady_clock::now() >= deadline);
   EXPECT_TRUE(flood.front().has_ended());
   EXPECT_THAT(hosts_[0].warnings.all(), ElementsAre(HasSubstr("127.0.0.2"), HasSubstr("100")));
 

@@ -49,6 +49,14 @@ RequestHandler::RequestHandler(Options options, View view)
   write_status();
 }
 
+// A probe posts its reply to the thread, so the probes must end while the thread exists.
+RequestHandler::~RequestHandler() {
+  constexpr Duration kReplyTimeout = std::chrono::seconds(2);
+  thread_.submit([this] { probes_.clear(); });
+  thread_.flush(kProbeTimeout + kReplyTimeout);
+  thread_.flush(kReplyTimeout);  // The last replies still leave.
+}
+
 void RequestHandler::take(Question question) {
   if (waiting_ >= kMaxWaiting) return say_busy(question);
   ++waiting_;

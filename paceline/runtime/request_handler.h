@@ -39,7 +39,7 @@ class RequestHandler {
     std::function<void(const std::string&)> on_notice;
   };
   RequestHandler(Options options, View view);
-  ~RequestHandler() { thread_.flush(std::chrono::seconds(2)); }  // The last replies still leave.
+  ~RequestHandler();
   RequestHandler(const RequestHandler&) = delete;
   RequestHandler& operator=(const RequestHandler&) = delete;
 
