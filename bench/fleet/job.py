@@ -60,7 +60,7 @@ def wait_for_start(args: argparse.Namespace) -> float:
     """Returns the time at which all hosts began. No host's imports compete with another host's steps."""
     (args.folder / f"ready-{args.host}").touch()
     while not (args.folder / "start").exists():
-        time.sleep(0.01)
+        time.sleep(0.01)  # Only the file signals the start. measure.py kills this process after its timeout.
     return float((args.folder / "start").read_text())
 
 

@@ -115,7 +115,7 @@ class Cluster:
         while not condition():
             if time.monotonic() > deadline or any(agent.poll() is not None for agent in self._agents):
                 sys.exit(f"{self._log()[-4000:]}\nA host has ended, or the wait for {what} has timed out.")
-            time.sleep(0.1)
+            time.sleep(0.1)  # The hosts give no signal, so this polls.
 
     def _log(self) -> str:
         return (self._folder / "0/log").read_text()
