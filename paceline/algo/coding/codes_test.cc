@@ -374,7 +374,7 @@ TEST(Codes, OfTooMuchWorkAreRefusedAtOnce) {
     const auto made = make_code(spec, workers, 1);
     ASSERT_FALSE(made) << spec;
     EXPECT_THAT(made.error().what, HasSubstr("(at most 1000"));
-    EXPECT_THAT(made.error().fix, HasSubstr("take "));
+    EXPECT_THAT(made.error().fix, HasSubstr("a smaller "));
   }
 }
 

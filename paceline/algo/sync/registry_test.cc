@@ -59,10 +59,10 @@ TEST(RegistryTest, MistakesAreNamed) {
   EXPECT_THAT(spec_of(""), HasSubstr("name is missing"));
   EXPECT_THAT(spec_of(":3"), HasSubstr("name is missing"));
   EXPECT_THAT(spec_of("DynamicSP"), HasSubstr("did you mean 'DynamicSSP'"));
-  EXPECT_THAT(spec_of("ringmaster:0"), HasSubstr("its threshold is '0'"));
+  EXPECT_THAT(spec_of("ringmaster:0"), HasSubstr("for its threshold, got '0'"));
   EXPECT_THAT(spec_of("bsp:3"), HasSubstr("'bsp' takes no options, not '3'"));
   EXPECT_THAT(spec_of("bsp:"), HasSubstr("expected options after the colon"));
-  EXPECT_THAT(spec_of("ssp"), AllOf(HasSubstr("'ssp': its bound is ''"), HasSubstr("'ssp:3'")));
+  EXPECT_THAT(spec_of("ssp"), AllOf(HasSubstr("for its bound, got ''"), HasSubstr("'ssp:3'")));
   for (const char* bad :
        {"ssp:x", "ssp:-1", "ssp:3.5", "ssp: 3", "ssp:1000001", "ssp:99999999999999999999999"}) {
     EXPECT_THAT(spec_of(bad), AllOf(HasSubstr(cat("'", bad, "'")),
@@ -73,10 +73,10 @@ TEST(RegistryTest, MistakesAreNamed) {
     EXPECT_THAT(spec_of(name + ":3"), AllOf(HasSubstr("needs a range"), HasSubstr(name + ":3-15")));
     EXPECT_THAT(spec_of(name + ":5-3"), AllOf(HasSubstr("lower bound 5 is above the upper bound 3"),
                                               HasSubstr(name + ":3-5")));
-    EXPECT_THAT(spec_of(name + ":x-3"), HasSubstr("the lower bound is 'x'"));
-    EXPECT_THAT(spec_of(name + ":3-"), HasSubstr("the upper bound is ''"));
-    EXPECT_THAT(spec_of(name + ":-3"), HasSubstr("the lower bound is ''"));
-    EXPECT_THAT(spec_of(name + ":1-2-3"), HasSubstr("the upper bound is '2-3'"));
+    EXPECT_THAT(spec_of(name + ":x-3"), HasSubstr("for the lower bound, got 'x'"));
+    EXPECT_THAT(spec_of(name + ":3-"), HasSubstr("for the upper bound, got ''"));
+    EXPECT_THAT(spec_of(name + ":-3"), HasSubstr("for the lower bound, got ''"));
+    EXPECT_THAT(spec_of(name + ":1-2-3"), HasSubstr("for the upper bound, got '2-3'"));
     EXPECT_THAT(spec_of(name + ":0-10001"), HasSubstr("from 0 to 10000"));
   }
   EXPECT_THAT(spec_of("elastic_bsp:0"), HasSubstr("from 1 to 10000"));
