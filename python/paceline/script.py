@@ -31,6 +31,7 @@ from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
 from paceline._base import advice, environment, saved_files, saved_folders, saving, versions
+from paceline._base.arguments import checked_count
 from paceline._data.generators import offset_seeds
 from paceline._data.order import can_share
 from paceline._data.prefetcher import is_prefetcher, loader_inside
@@ -382,12 +383,24 @@ def epochs(*bounds: int) -> Iterator[int]:
     A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier
     ones too. It sees one batch in each, which changes nothing, and validates.
 
+    Raises
+    ------
+    InvalidArgument
+        The arguments are not one or two finite numbers, or the first epoch is negative.
+
     Examples
     --------
     >>> list(epochs(3)), list(epochs(2, 4))
     ([0, 1, 2], [2, 3])
     """
-    epoch, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
+    try:
+        first, end = map(int, (0, *bounds) if len(bounds) == 1 else bounds)
+    except (TypeError, ValueError, OverflowError):
+        raise InvalidArgument(
+            f"paceline.epochs() got ({', '.join(map(repr, bounds))})",
+            "give one or two integers, as in paceline.epochs(90) or paceline.epochs(3, 90)",
+        ) from None
+    epoch = checked_count("the first epoch of paceline.epochs()", first)
     if in_run():
         current().recorder.expect_epochs(end)
     while epoch < end:
@@ -415,8 +428,7 @@ def batch_size(n: int) -> int:
     >>> batch_size(64)
     64
     """
-    if n < 1:
-        raise InvalidArgument(f"paceline.batch_size() got {n}", "give the size of the whole batch")
+    n = checked_count("the whole batch's size in paceline.batch_size()", n, min_value=1)
     if in_run() and _script.loop is None:
         raise InvalidArgument(
             "paceline.batch_size() was called before paceline.prepare()", "prepare the model and the optimizer first"

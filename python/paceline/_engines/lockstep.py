@@ -18,6 +18,7 @@ import torch
 from torch.utils.dlpack import to_dlpack
 
 from paceline._base import process, saving
+from paceline._base.arguments import MAX_COUNT
 from paceline._base.backend import (
     Assignment,
     DecisionsArrived,
@@ -48,7 +49,6 @@ _SNAPSHOTS = (Action.SNAPSHOT, Action.BRIEF_SNAPSHOT, Action.RESULT_SNAPSHOT)
 _JOBS = {Action.AUDIT: Reason.AUDIT, Action.CALIBRATE: Reason.CALIBRATE, Action.IDLE: Reason.SIT_OUT}
 _REASONS = {Action.RETURN: Reason.COMPLETE, Action.BEHIND: Reason.BEHIND, Action.RESTORE: Reason.RESTORED}
 _PRECISIONS = {torch.float16: Precision.FLOAT16, torch.bfloat16: Precision.BFLOAT16, torch.float32: Precision.FLOAT32}
-_MAX_STEP = 2**63  # A script may set a huge interval so that it never saves, but the worker takes only 64 bits.
 _MAX_EVALUATIONS = 1024  # Messages that one call takes.
 _WAIT_SECONDS = 0.1  # Python looks for signals between two waits.
 # Pause for each open all-reduce. The worker polls, because it cannot block on NCCL or Gloo and on the run at once.
@@ -102,7 +102,8 @@ class LockstepBackend:
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         self._worker.end_lap(clock.take(), clock.age())
-        sync_step = min(max(sync_step, 0), _MAX_STEP)
+        # A script may set an interval such as 1e3, or a huge one so that it never saves.
+        sync_step = math.ceil(min(max(sync_step, 0), MAX_COUNT))
         action = self._ask(lambda: self._worker.next(epoch, until, sync_step))
         if action is not Action.TRAIN:
             return self._pause(action)

@@ -26,6 +26,7 @@ import contextlib
 import dataclasses
 import functools
 import json
+import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
@@ -36,6 +37,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _compat
 from paceline._base import environment, process, saving, watchdog
+from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.clock import clock
 from paceline._base.environment import Settings
@@ -171,6 +173,8 @@ class Session:
     def configure(self, **options: Any) -> None:
         """Sets fields of the setup, such as `loss_reduction` or `last_step`."""
         self._check_not_joined()
+        if "last_step" in options:  # Frameworks accept limits such as max_steps=1e4, or a huge one to train on.
+            options["last_step"] = checked_count("the last step", math.ceil(min(options["last_step"], MAX_COUNT)))
         self.setup = dataclasses.replace(self.setup, **options)
 
     def use_loader(
@@ -190,7 +194,7 @@ class Session:
     def use_own_data(self, batch_size: int) -> None:
         """The script draws batches of this size by itself."""
         self._check_not_joined()
-        self.setup = self.setup.with_own_data(batch_size)
+        self.setup = self.setup.with_own_data(checked_count("the batch size", batch_size, min_value=1))
 
     def watch_updates(self, on_update: Callable[[Optimizer, bool], bool]) -> None:
         """Reports each `optimizer.step()` to an adapter that cannot see the loop.
@@ -209,6 +213,9 @@ class Session:
         explains `calls`.
         """
         self._check_not_joined()
+        step = checked_count("the checkpoint's step", step)
+        if epoch is not None:
+            epoch = checked_count("the checkpoint's epoch", epoch)
         epochs, rest = divmod(step, self.setup.epoch_steps or ENDLESS)
         index = rest if index is None else min(index, step)
         self.cursor = Cursor(
@@ -222,7 +229,7 @@ class Session:
         `own_steps` is the count from which it does so, if that is lower. `Cursor.pass_counted_epochs` has an example.
         A script may look at a batch before it loads its checkpoint. A load after the first update changes no count.
         """
-        progress = self.progress
+        progress, steps = self.progress, checked_count("the checkpoint's step", steps)
         if not self.has_joined:
             self.start_at(steps, progress.epoch, progress.step - progress.epoch_start)
             self.configure(own_steps=steps if own_steps is None else own_steps)
@@ -253,7 +260,7 @@ class Session:
         The schedulers make up for epochs that it leaves out.
         """
         self.leave_epoch()
-        self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else epoch)
+        self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else checked_count("the epoch", epoch))
         saving.show(self.moment.epoch, -1)
 
     @clock.overhead

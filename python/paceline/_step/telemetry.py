@@ -19,6 +19,7 @@ from typing import Any, Protocol, SupportsFloat
 import torch
 
 from paceline._base import transfers
+from paceline._base.arguments import MAX_COUNT
 from paceline._base.backend import ENDLESS
 from paceline._data.division import Iteration
 from paceline._state.components import Components
@@ -32,7 +33,6 @@ from paceline.errors import InvalidArgument
 
 _MAX_NAME = 128  # protocol::kMaxMetricName, in bytes.
 _MAX_HELD = 4096  # Limit for waiting values. The recorder drops further values.
-_MAX_STEPS = 2**63  # A longer training, such as `paceline.epochs(sys.maxsize)`, counts as endless.
 _NO_SAMPLES = 1e-9  # A value of this weight shows only if no other worker has one.
 _INTERVAL = 1.0  # Seconds between two reads from a GPU.
 
@@ -272,7 +272,8 @@ class Recorder:
             if self._offset
             else max(0, progress.run_start)
         )
-        total_steps = self._offset + steps if 0 < steps < _MAX_STEPS else 0
+        # A longer training, such as `paceline.epochs(sys.maxsize)`, counts as endless.
+        total_steps = self._offset + steps if 0 < steps < MAX_COUNT else 0
         self._sender.describe(name.encode()[:_MAX_NAME], used, total, total_steps, epoch_steps, first, progress.period)
 
     def _lengths(self) -> tuple[int, int]:
