@@ -420,8 +420,7 @@ int main(int argc, char** argv) {
       {"fetch",
        "paceline fetch",
        "Downloads the results that a run with --on left on other machines. Each machine's model "
-       "and "
-       "files go into a new folder beside the run's.",
+       "and files go into a new folder beside the run's.",
        {{"RUN", kRun, &fetch.run},
         {"--dir DIR", kRuns, &fetch.dir},
         {"--on HOST,...", "New addresses of the hosts (those of the run)", &fetch.on}},

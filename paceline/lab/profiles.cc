@@ -60,8 +60,7 @@ ClusterSpec preemptible() {
   cluster.name = "preemptible";
   cluster.doc =
       "Eight equal workers that are taken away in turn: each for 120 s of every 800 s, one of them "
-      "without "
-      "notice.";
+      "without notice.";
   for (std::size_t w = 0; w < cluster.workers.size(); ++w) {
     std::vector<PresenceSpec>& presence = cluster.workers[w].presence;
     for (int round = 0; round < 100; ++round) {
