@@ -34,6 +34,10 @@ void MetricMeans::add(std::uint32_t worker, std::span<const protocol::Metric> me
 
 void MetricMeans::remove(std::uint32_t worker) {
   heard_.erase(worker);
+  mark_idle(worker);
+}
+
+void MetricMeans::mark_idle(std::uint32_t worker) {
   for (auto& [name, series] : series_) series.reached.erase(worker);
 }
 

@@ -41,6 +41,8 @@ class MetricMeans {
   void add(std::uint32_t worker, std::span<const protocol::Metric> metrics, double seconds);
   // No point waits for this worker until it reports again.
   void remove(std::uint32_t worker);
+  // The worker makes no steps now, so points wait only kShortWait for its last values.
+  void mark_idle(std::uint32_t worker);
 
   // Returns the points that have become ready. The run has made `steps` steps.
   std::vector<Point> take(double seconds, std::uint64_t steps);

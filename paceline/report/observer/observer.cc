@@ -192,6 +192,7 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
       forecast_.restart();
       if (!worker.is_present()) means_.remove(rank);
     }
+    if (stats.workers[rank].state == StatsState::SitsOut) means_.mark_idle(rank);
     if (stats.training && worker.is_present()) worker.measure(seconds, stats.workers[rank]);
   }
   if (!stats.training) return;

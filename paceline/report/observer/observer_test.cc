@@ -300,6 +300,17 @@ TEST_F(ObserverTest, TheLossAndTheCheckpointsRaiseOneAlertEach) {
   EXPECT_EQ(status("checkpoint_age_seconds"), 3);
 }
 
+TEST_F(ObserverTest, AnIdleWorkerDoesNotHoldBackTheLoss) {
+  begin_training();
+  log_loss(2);
+  stats_.workers[1].state = State::SitsOut;
+  hear(0, protocol::Telemetry{.metrics = {{"loss", stats_.version, 0.5, 8}}});
+  pass(2s);
+  hear(1, protocol::Telemetry{});
+  look();
+  EXPECT_EQ(status("train_loss"), 0.5);
+}
+
 TEST_F(ObserverTest, AnAlertKeepsItsTextAndItsFixApart) {
   stats_.alerts = {{core::AlertKind::Hang, {1}, "It hangs", 0s, "If that is normal, wait"},
                    {core::AlertKind::Memory, {1}, "It is full. It starts again", 0s}};
