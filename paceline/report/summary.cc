@@ -297,7 +297,7 @@ Json time_json(const core::RunTimes& times) {
   add("start", times.start, "start-up");
   add("exchange", times.exchange, "communication");
   add("script", times.script, "serial script work");
-  add("waiting", left, "waiting");
+  add("waiting", left, "idle time and overhead");
   const double possible = times.alone / times.ideal;
   const std::string line = cat("ideal speed-up ", fixed(possible, 2), "x; lost to ", join(causes));
   const bool is_poor = possible > 1.005 && times.ideal < kGoodShare * times.run;
