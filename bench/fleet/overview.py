@@ -71,7 +71,7 @@ def tables(results: Results) -> str:
 def table(row: Row, results: Results) -> str:
     alone = next(iter(row.ways.values()))
     directions = ["pushed", "pulled"] if alone.tool == "paceline train" else []
-    head = ["way", "time in s", "speed-up", "final loss", *directions, "runs"]
+    head = ["method", "time in s", "speed-up", "final loss", *directions, "runs"]
     first_names = distinct_ways(row)
     lines = []
     for name, cell in row.ways.items():

@@ -124,6 +124,6 @@ def finding() -> str:
     return (
         f"**The low-rank code** uploads {1 - ratio(2, 'numbers_ignoring_rank'):.0%} less than the best rank-agnostic "
         f"gradient code, within {ratio(2, 'lower_bound') - 1:.1%} of the lower bound ({SIDE} × {SIDE} layer). "
-        f"It uploads {1 - ratio(2, 'numbers_of_factors'):.0%} less than sufficient factors. "
+        f"It uploads {1 - ratio(2, 'numbers_of_factors'):.1%} less than sufficient factors. "
         "Downloads do not shrink."
     )
