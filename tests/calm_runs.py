@@ -31,7 +31,7 @@ DELAYS = (
     r"the run waits for late workers",
     r"the network is too slow",
     r"this run is slower than one machine",
-    r".* has (said nothing|been silent) for ",
+    r".* has been silent for ",
 )
 # These may have many consequences, so the run is not calm.
 TROUBLES = (

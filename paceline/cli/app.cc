@@ -89,7 +89,7 @@ std::string help_of_all(const std::vector<Command>& commands) {
       "  paceline train run.toml --sync dssp      # a C++ model\n"
       "  paceline run -np 2 --on gpubox train.py  # a PyTorch script\n\n"
       "Paceline does distributed data-parallel training on heterogeneous machines,\n"
-      "with elastic synchronisation (--sync) and gradient codes (--code).\n\n"
+      "with elastic synchronization (--sync) and gradient codes (--code).\n\n"
       "Train:\n",
       train, "\n", named("Watch and control", Group::Watch), named("Set up", Group::Setup),
       named("Past runs", Group::Past), named("C++ models", Group::BuiltIn),

@@ -60,9 +60,9 @@ void Servers::keep_aggregator(const ClusterMap& map, NodeId node) {
     if (!child->has_ended_well() && !map.stopping) {
       due = restarts.after_death(parts_.turn.now, child->ended->signal);
       is_unfit_ |= !due;
-      parts_.turn.notify(cat(to_string(node), " is lost: ", child->ended->cause,
-                             due ? "; it is started again" : ""),
-                         topic_of(Topic::Kind::Lost, node));
+      parts_.turn.notify(
+          cat(to_string(node), " is lost: ", child->ended->cause, due ? "; restarting it" : ""),
+          topic_of(Topic::Kind::Lost, node));
     }
     parts_.children.dismiss(node);
   }

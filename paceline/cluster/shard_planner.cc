@@ -35,7 +35,7 @@ std::optional<Loss> ShardPlanner::loss_of(const ClusterMap& map, std::uint32_t i
   const Duration silence = stats->server_silence[index];
   if (silence <= parts_.options.server_timeout) return std::nullopt;
   parts_.turn.notify(
-      cat(to_string(node), " has said nothing for ", fixed(to_seconds(silence), 0), " s"));
+      cat(to_string(node), " has been silent for ", fixed(to_seconds(silence), 0), " s"));
   return Loss{node, {0, kSigKill, "killed by signal 9 (SIGKILL)"}, is_local};
 }
 

@@ -151,7 +151,7 @@ void Workers::on_exit(const ClusterMap& map, Slot& slot, const Child& child, boo
   slot.report.device_failure = child.device_failure;
   if (child.has_ended_well() || child.refusal || !may_start) return;
   const std::string name = to_string(slot.report.node);
-  const char* const outlook = due                    ? "; it is started again"
+  const char* const outlook = due                    ? "; restarting it"
                               : child.device_failure ? "; it stays out of the run"
                                                      : "";
   if (has_left(child)) return parts_.turn.notify(cat(name, " has left: it was told to"));

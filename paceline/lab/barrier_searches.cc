@@ -115,7 +115,7 @@ Superstep full_grid_scan(Ends rows) {
 std::span<const BarrierSearch> barrier_searches() {
   static const std::vector<BarrierSearch> all{
       {"zipline", "O(n R)", true, [](Ends rows) { return sync::zipline(rows); }},
-      {"zipline_printed", "O(n^2 R)", true, slide<Old::Scan>},
+      {"zipline_literal", "O(n^2 R)", true, slide<Old::Scan>},
       {"zipline_opt", "O(n^2 R)", true, slide<Old::ScanUnlessLost>},
       {"zipline_opt_bs", "O(n^2 R)", true, slide<Old::BisectUnlessLost>},
       {"grid_scan", "O(n R^2)", false, grid_scan},

@@ -98,8 +98,8 @@ TEST(StatusTextTest, PrintsEachAlertAndItsFixOnce) {
   EXPECT_FALSE(filter.admits("worker 3 hangs. Read its stack"));
   alerts.push_back(active_alert("silent", 4, "worker 4 on laptop has stopped answering", ""));
   EXPECT_EQ(filter.news(status).size(), 1U);
-  EXPECT_TRUE(filter.admits("worker 40 has said nothing for 3 s", {Kind::Silent, 40}));
-  EXPECT_FALSE(filter.admits("worker 4 has said nothing for 3 s", {Kind::Silent, 4}));
+  EXPECT_TRUE(filter.admits("worker 40 has been silent for 3 s", {Kind::Silent, 40}));
+  EXPECT_FALSE(filter.admits("worker 4 has been silent for 3 s", {Kind::Silent, 4}));
   alerts[2]["text"] = "worker 2 on laptop was killed";
   EXPECT_THAT(filter.news(status), IsEmpty());
 }

@@ -230,7 +230,7 @@ TEST_F(HostTest, AnEvaluatorThatDiedIsStartedAgain) {
                         twice, " ]; do sleep 0.01; done")));
   Run run = start();
   EXPECT_EQ(run.end(), 0);
-  EXPECT_THAT(run.said, HasSubstr("evaluator is lost: exit code 7; it is started again"));
+  EXPECT_THAT(run.said, HasSubstr("evaluator is lost: exit code 7; restarting it"));
   const auto command = parse_command(store::read_file(root_ / "died").value());
   const auto& died = std::get<core::ProcessDied>(std::get<core::agent::Command>(command.value()));
   EXPECT_EQ(died.node, kEvaluator);

@@ -238,8 +238,9 @@ void each_key(C& config, const Visit& visit) {
             "Machines that may vote, lead and hold shards: `all`, or only the first (`owner`)."},
         cluster.trust);
   visit(Key{"cluster.two_hosts",
-            "Who goes on if a run's only two machines lose each other. `first`: the first machine. "
-            "`both`: the machine that has trained less gives way later."},
+            "Which machine continues if a run's only two machines are disconnected. "
+            "`first`: the first machine. "
+            "`both`: both do, and later keep the model that has trained more."},
         cluster.two_hosts);
   visit(Key{"cluster.minority_timeout",
             "Seconds that a machine waits for a majority. Then it keeps its model and exits.",

@@ -22,7 +22,7 @@ def test_a_killed_worker_is_missed_at_once_and_the_others_finish(train, policy):
     assert (failure["role"], failure["rank"], failure["signal"]) == ("worker", 1, 9)
     assert failure["cause"] == "signal"
     assert "worker 1" in run.errors() and "SIGKILL" in run.errors()
-    assert "said nothing" not in failure["text"], "its connection broke, long before a heartbeat could tell"
+    assert "silent" not in failure["text"], "its connection broke, long before a heartbeat could tell"
     events = [d["event"] for d in run.decisions()]
     assert {d["push"][0] for d in run.decisions()[events.index("left") :] if d["event"] == "pushed"} == {0, 2}
     assert run.left_over() == []

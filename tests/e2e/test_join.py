@@ -96,7 +96,7 @@ def test_hosts_join_leave_and_come_back(hosts, tmp_path):
 
     (tmp_path / "fails-3").touch()
     run.wait_for("the script's second start", lambda: len(list(tmp_path.glob("pid-3-*"))) == 2)
-    assert "no room for this batch; it is started again" in run.errors(2)
+    assert "no room for this batch; restarting it" in run.errors(2)
 
     third.send_signal(signal.SIGINT)  # Ctrl+C removes only the machine on which it is typed.
     assert run.exit_codes(2) == [130]

@@ -293,9 +293,8 @@ void Coordinator::on(const TimerFired& fired) {
   const double replica_bytes =
       script_ ? kReplicaOverModel * static_cast<double>(model_bytes_of(*script_)) : 0;
   for (const WorkerId worker : run_.liveness.tick(replica_bytes)) {
-    remove(worker,
-           failure_of(worker_node(worker), FailureCause::Silence,
-                      cat("said nothing for ", seconds_text(run_.options.timeouts.silence))));
+    remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
+                              cat("was silent for ", seconds_text(run_.options.timeouts.silence))));
     run_.out.emit(Disconnect{worker_node(worker)});
   }
   run_.links.start_probes();

@@ -391,9 +391,8 @@ void Coordinator::tick() {
   }
   if (const auto server = detector_.lost_server(metrics_.stats().server_silence)) {
     const NodeId node = server_node(*server);
-    if (!stats().model.saved)
-      failures_.note(failure_of(node, FailureCause::Silence, "said nothing"));
-    lose_server(cat(to_string(node), " has said nothing for ",
+    if (!stats().model.saved) failures_.note(failure_of(node, FailureCause::Silence, "was silent"));
+    lose_server(cat(to_string(node), " has been silent for ",
                     seconds_text(stats().server_silence[*server]),
                     "; its part of the parameters is lost with it"));
     if (is_finished_) return;
@@ -427,12 +426,12 @@ void Coordinator::remove_silent() {
       [&](std::span<const WorkerId> silent) { return training_ && training_->waits_for(silent); });
   for (const WorkerId worker : workers) {
     remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
-                              cat("said nothing for ", seconds_text(limit))));
+                              cat("was silent for ", seconds_text(limit))));
     out_.emit(Disconnect{worker_node(worker)});
   }
   if (!detector_.is_evaluator_silent()) return;
   out_.emit(Disconnect{kEvaluator});
-  remove_evaluator(failure_of(kEvaluator, FailureCause::Silence, "said nothing"), true);
+  remove_evaluator(failure_of(kEvaluator, FailureCause::Silence, "was silent"), true);
 }
 
 // ---- checkpoints ----

@@ -60,14 +60,14 @@ std::string advice_on_waiting(const Json& status) {
       (family == "bsp" || family == "ssp")) {
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
   }
-  return cat(whom, ": they synchronise less often with a larger batch, which changes the training");
+  return cat(whom, ": they synchronize less often with a larger batch, which changes the training");
 }
 
 }  // namespace
 
 std::string policy_reason(std::string_view policy, bool is_coded) {
   constexpr std::pair<std::string_view, std::string_view> kRules[] = {
-      {"bsp", "the workers synchronise before each update"},
+      {"bsp", "the workers synchronize before each update"},
       {"asp", "nobody waits for another worker"},
       {"ssp", "a worker waits when it is too far ahead of the slowest one"},
       {"dssp", "a worker waits when another worker's gradient would become too stale"},

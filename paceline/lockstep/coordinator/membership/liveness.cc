@@ -127,7 +127,7 @@ std::vector<WorkerId> Liveness::tick(double bytes) {
     if (silence > run_.options.timeouts.silence) found.push_back(worker);
     if (std::exchange(slot.is_named, silence > kNameSilence) || !slot.is_named) continue;
     run_.out.log(Level::Warning,
-                 cat("worker ", worker, " has said nothing for ",
+                 cat("worker ", worker, " has been silent for ",
                      fixed(to_seconds(now() - slot.heard), 0), " s"),
                  topic_of(Topic::Kind::Silent, worker_node(worker)));
   }
