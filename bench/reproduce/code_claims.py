@@ -18,9 +18,9 @@ SIDE = 1024  # Inputs and outputs of the layer.
 SAMPLES = 16  # Samples in one partition of the batch.
 LOADS = (2, 3, 4, 5, 6)  # Values of the work d.
 FIELDS = {
-    "our code": "numbers_sent",
-    "best rank-agnostic code": "numbers_ignoring_rank",
-    "sufficient factors (always d = 2)": "numbers_of_factors",
+    "our code": "floats_sent",
+    "best rank-agnostic code": "floats_rank_agnostic",
+    "sufficient factors (always d = 2)": "floats_sufficient_factors",
     "lower bound": "lower_bound",
 }
 STYLES = [("#2563eb", "o-"), ("#6b7280", "s-"), ("#d97706", "-"), ("#1f2328", ":")]  # In the order of FIELDS.
@@ -49,7 +49,7 @@ def error_of(trial: dict) -> float:
 
 def ratio(load: int, rival: str) -> float:
     trial = try_group(load)
-    return trial["numbers_sent"] / trial[rival]
+    return trial["floats_sent"] / trial[rival]
 
 
 def tolerates(stragglers: int) -> Case:
@@ -68,7 +68,7 @@ def reaches_bound() -> Case:
     """The bound counts floats. A decomposition also needs a few integers, which name its rows."""
     trial = try_group(2)
     indices, bound = trial["indices_sent"], trial["lower_bound"]
-    sent = trial["numbers_sent"] - indices
+    sent = trial["floats_sent"] - indices
     figures = (
         f"{sent:,} floats and {indices} indices with error {error_of(trial):.0e}, "
         f"and the lower bound is {bound:,} floats"
@@ -83,9 +83,9 @@ def reaches_bound() -> Case:
 def of_codes() -> list[Claim]:
     """Tests Paceline's code. We have only the abstract of the thesis, so we cannot test its code as published."""
     rivals = [
-        sends_less("against the best rank-agnostic code, at equal work", 2, "numbers_ignoring_rank"),
-        sends_less("against sufficient factors, at equal work", 2, "numbers_of_factors"),
-        sends_less("against sufficient factors, at three times their work", 6, "numbers_of_factors"),
+        sends_less("against the best rank-agnostic code, at equal work", 2, "floats_rank_agnostic"),
+        sends_less("against sufficient factors, at equal work", 2, "floats_sufficient_factors"),
+        sends_less("against sufficient factors, at three times their work", 6, "floats_sufficient_factors"),
     ]
     return [
         Claim("The code gives the gradient without some stragglers", [tolerates(1), tolerates(2)]),
@@ -99,7 +99,7 @@ def table() -> tuple[list[str], list[list[str]]]:
     rows = []
     for load in LOADS:
         counts = [f"{try_group(load)[field]:,}" for field in FIELDS.values()]
-        rows.append([str(load), *counts, f"{ratio(load, 'numbers_of_factors'):.2f}"])
+        rows.append([str(load), *counts, f"{ratio(load, 'floats_sufficient_factors'):.2f}"])
     return HEAD, rows
 
 
@@ -122,8 +122,8 @@ def draw(file: Path) -> None:
 
 def finding() -> str:
     return (
-        f"**The low-rank code** uploads {1 - ratio(2, 'numbers_ignoring_rank'):.0%} less than the best rank-agnostic "
+        f"**The low-rank code** uploads {1 - ratio(2, 'floats_rank_agnostic'):.0%} less than the best rank-agnostic "
         f"gradient code, within {ratio(2, 'lower_bound') - 1:.1%} of the lower bound ({SIDE} × {SIDE} layer). "
-        f"It uploads {1 - ratio(2, 'numbers_of_factors'):.1%} less than sufficient factors. "
+        f"It uploads {1 - ratio(2, 'floats_sufficient_factors'):.1%} less than sufficient factors. "
         "Downloads do not shrink."
     )

@@ -144,7 +144,7 @@ TEST(EarlyCheckpoints, ComeAfterTheStartAndWhenOneHostIsLeftWithTheModel) {
   ++rig.stats.checkpoints.written;
   rig.stats.workers[2].state = WorkerStats::State::Out;
   EXPECT_EQ(requests_after(20), 1);
-  rig.stats.workers[3].state = WorkerStats::State::SitsOut;
+  rig.stats.workers[3].state = WorkerStats::State::Idle;
   EXPECT_EQ(requests_after(3), 2);
   ++rig.stats.checkpoints.written;
   EXPECT_EQ(requests_after(20), 2);

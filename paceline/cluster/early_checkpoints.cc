@@ -22,7 +22,7 @@ bool has_model(const ClusterMap& map, const Host& host, const RunStats& stats) {
       std::min<std::size_t>(host.first_worker + host.offer.workers, stats.workers.size());
   for (std::size_t rank = host.first_worker; rank < end; ++rank) {
     const WorkerStats::State state = stats.workers[rank].state;
-    if (state != WorkerStats::State::Out && state != WorkerStats::State::SitsOut) return true;
+    if (state != WorkerStats::State::Out && state != WorkerStats::State::Idle) return true;
   }
   return false;
 }

@@ -88,7 +88,7 @@ HangDetector::Diagnosis HangDetector::judge_own_code(WorkerId worker, Duration l
   const bool others_wait = std::ranges::any_of(watched_, [&](const auto& each) {
     const WorkerStats::State state = stats_.workers[each.first.value].state;
     return each.second.is_waiting && state != WorkerStats::State::Out &&
-           state != WorkerStats::State::SitsOut;
+           state != WorkerStats::State::Idle;
   });
   const bool blocks_others = others_wait && out_.now() - stats_.last_applied > limit;
   const bool is_late = stats_.workers[worker.value].state == WorkerStats::State::Late;

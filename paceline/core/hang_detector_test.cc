@@ -62,7 +62,7 @@ TEST(HangDetector, HasALongerTimeoutForAllThatMayBeWork) {
   EXPECT_EQ(diagnoses({.is_idle = false, .longest_load = {}}), Seconds(0, 601));
   EXPECT_EQ(diagnoses({.kind = Kind::Computing}), Seconds(601, 0));
   EXPECT_EQ(diagnoses({.kind = Kind::Computing, .is_idle = false}), Seconds(0, 601));
-  EXPECT_EQ(diagnoses({.kind = Kind::Computing, .other = WorkerStats::State::SitsOut}), Seconds());
+  EXPECT_EQ(diagnoses({.kind = Kind::Computing, .other = WorkerStats::State::Idle}), Seconds());
   EXPECT_EQ(diagnoses({.kind = Kind::Computing, .is_late = true}), Seconds(601, 0));
   EXPECT_EQ(diagnoses({.kind = Kind::Waiting}), Seconds());
 }

@@ -83,7 +83,7 @@ struct Lateness {
 };
 
 struct WorkerStats {
-  enum class State : std::uint8_t { Out, Waiting, Computing, Done, SitsOut, Late, CatchingUp };
+  enum class State : std::uint8_t { Out, Waiting, Computing, Done, Idle, Late, CatchingUp };
   State state = State::Out;
   std::uint64_t steps = 0;  // Complete pushes, over all incarnations.
   Duration waited{};        // from a push's completion to the release that follows

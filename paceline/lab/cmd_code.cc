@@ -62,14 +62,14 @@ std::optional<std::uint64_t> lower_bound(const CodeQuestion& question) {
 }
 
 // The code of Ye and Abbe reaches the bound for gradients of full rank.
-std::optional<std::uint64_t> numbers_ignoring_rank(const CodeQuestion& question) {
+std::optional<std::uint64_t> floats_rank_agnostic(const CodeQuestion& question) {
   return question.rank ? min_share(*question.code, question.size) : std::nullopt;
 }
 
 // Sufficient factors are the layer's input and output gradient for each sample. Each sample goes to
 // s + 1 workers, as under frc. The rank counts as the samples of one group, as on the parameter
 // server.
-std::optional<std::uint64_t> numbers_of_factors(const CodeQuestion& question) {
+std::optional<std::uint64_t> floats_sufficient_factors(const CodeQuestion& question) {
   if (!question.rank) return std::nullopt;
   const CodeShape& shape = question.code->shape();
   const std::uint64_t groups = shape.partitions / question.code->partitions_in_group();
@@ -79,7 +79,7 @@ std::optional<std::uint64_t> numbers_of_factors(const CodeQuestion& question) {
 }
 
 // Counts what a worker sends of one gradient.
-std::uint64_t numbers_sent(const CodeQuestion& question) {
+std::uint64_t floats_sent(const CodeQuestion& question) {
   if (question.decomposition) return *question.decomposition;
   const std::uint64_t numbers = question.sketch ? question.sketch->size() : question.size;
   return coding::component_length(numbers, question.code->shape().components);
@@ -192,11 +192,11 @@ Json code_json(const CodeQuestion& question, const std::optional<coding::Trial>&
       {"assignment", std::move(assignment)},
       {"load", std::move(load)},
       {"rank", report::or_null(question.rank)},
-      {"numbers_sent", numbers_sent(question)},
+      {"floats_sent", floats_sent(question)},
       {"indices_sent", question.decomposition ? Json(coding::index_count(*question.rank)) : Json()},
-      {"numbers_full", question.size},
-      {"numbers_ignoring_rank", report::or_null(numbers_ignoring_rank(question))},
-      {"numbers_of_factors", report::or_null(numbers_of_factors(question))},
+      {"floats_full", question.size},
+      {"floats_rank_agnostic", report::or_null(floats_rank_agnostic(question))},
+      {"floats_sufficient_factors", report::or_null(floats_sufficient_factors(question))},
       {"lower_bound", report::or_null(lower_bound(question))},
       {"survivor_sets", trial ? Json(trial->survivor_sets.size()) : Json()},
       {"exhaustive", trial ? Json(trial->exhaustive) : Json()},
@@ -253,10 +253,10 @@ std::string comparison_text(const CodeQuestion& question) {
   };
   const std::string work = percent_text(shape.load, shape.partitions, 1);
   add("no code", question.size, percent_text(1, shape.workers, 1));
-  add("best rank-agnostic code", numbers_ignoring_rank(question), work);
-  add("sufficient factors", numbers_of_factors(question),
+  add("best rank-agnostic code", floats_rank_agnostic(question), work);
+  add("sufficient factors", floats_sufficient_factors(question),
       percent_text(shape.stragglers + 1, shape.workers, 1));
-  add("this code", numbers_sent(question), work);
+  add("this code", floats_sent(question), work);
   add("lower bound", lower_bound(question), work);
   return table.text();
 }

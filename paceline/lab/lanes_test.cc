@@ -94,7 +94,7 @@ TEST(LockstepLanes, ASlowNetworkShowsAsSending) {
   }
 }
 
-TEST(LockstepLanes, WhoSitsOutWaitsAndWhoIsDeadIsAway) {
+TEST(LockstepLanes, WhoIsIdleWaitsAndWhoIsDeadIsAway) {
   Watch watch;
   sim::lockstep::Setup setup = script_on({1, 1, 100});
   setup.cluster.agent.restarts = 0;

@@ -183,7 +183,7 @@ constexpr Row kRows[] = {
        const auto count = number(field(s, "ledger"), "lost");
        return count && *count > 0 ? in_ledger_units(s, count) : std::string();
      }},
-    {"samples not trained", [](const Json& s) { return above(0, number(s, "samples_owed")); }},
+    {"samples not trained", [](const Json& s) { return above(0, number(s, "samples_missing")); }},
     {"machine, by worker",
      [](const Json& s) {
        std::vector<std::string> names;

@@ -56,7 +56,6 @@ std::string joined_words(std::vector<std::string> parts, std::string_view betwee
 
 // Turns a state of the JSON, such as "catching_up", into words.
 std::string state_words(std::string name) {
-  if (name == "sits_out") return "idle";
   std::ranges::replace(name, '_', ' ');
   return name;
 }
@@ -206,7 +205,7 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
     ++group.workers;
     if (field(worker, "present") == false)
       ++(field(worker, "steps") == 0 ? group.unready : group.gone);
-    if (field(worker, "sits_out") == true) ++group.idle;
+    if (field(worker, "idle") == true) ++group.idle;
     if (field(worker, "state") == "late") ++group.late;
     if (field(worker, "state") == "catching_up") ++group.catching_up;
     group.has_alert |= alerted.contains(rank);

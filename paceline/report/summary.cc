@@ -163,7 +163,7 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
   return static_cast<double>(stats.samples.applied - stats.samples.before) / alone;
 }
 
-std::optional<std::uint64_t> samples_owed(const core::RunStats& stats) {
+std::optional<std::uint64_t> samples_missing(const core::RunStats& stats) {
   if (!stats.lockstep) return std::nullopt;
   const core::LockstepStats& lockstep = *stats.lockstep;
   return lockstep.samples > 0 && lockstep.units > 0
@@ -175,7 +175,7 @@ std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core
   if (!config.is_script()) return stats.samples.applied;
   if (!stats.lockstep || stats.lockstep->samples == 0) return std::nullopt;
   const std::uint64_t planned = stats.samples.applied * stats.lockstep->samples;
-  return planned - std::min(planned, *samples_owed(stats));
+  return planned - std::min(planned, *samples_missing(stats));
 }
 
 std::uint64_t batches_of(const store::RunSpec& config, const core::RunStats& stats) {
@@ -229,7 +229,7 @@ std::string verdict_text(const Assessment& found, const core::RunStats& stats) {
   if (found.verdict == Unchecked) return "unchecked, may differ from one machine" + aside;
   if (found.verdict == Different) return "different from one machine" + aside;
   return cat(found.verdict == Same ? "same as" : "similar to", " one machine, as far as checked (",
-             samples_owed(stats) == 0U ? "no samples missing, " : "",
+             samples_missing(stats) == 0U ? "no samples missing, " : "",
              audits.empty() ? "no audit needed" : audits, ")",
              found.verdict == Similar ? "; differs in " + causes_text(found) : "");
 }
@@ -386,7 +386,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["layers"] = list_of(stats.model.layers, layer_json);
   out["batches"] = batches_of(config, stats);
   out["samples"] = or_null(samples_of(config, stats));
-  out["samples_owed"] = or_null(samples_owed(stats));
+  out["samples_missing"] = or_null(samples_missing(stats));
   const auto mean_loss = stats.pushes.applied > 0 ? std::optional(stats.train_loss) : std::nullopt;
   out["train_loss"] = or_null(config.is_script() ? logged_loss : mean_loss);
   out["audit_tolerance"] =
@@ -561,11 +561,11 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   const auto share = [&](const core::WorkerStats& worker) {
     return computed > 0 ? Json(static_cast<double>(worker.applied.samples) / computed) : Json();
   };
-  const auto sits_out = [](const core::WorkerStats& worker) {
-    return worker.state == core::WorkerStats::State::SitsOut;
+  const auto is_idle = [](const core::WorkerStats& worker) {
+    return worker.state == core::WorkerStats::State::Idle;
   };
   out["share"] = stats.lockstep ? list_of(stats.workers, share) : Json();
-  out["sits_out"] = stats.lockstep ? list_of(stats.workers, sits_out) : Json();
+  out["idle"] = stats.lockstep ? list_of(stats.workers, is_idle) : Json();
   out["wait_share"] = list_of(stats.workers, wait_share);
   out["staleness"] = staleness_json(stats);
   out["pushes"] = {{"applied", stats.pushes.applied},

@@ -226,7 +226,7 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
       .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};
   stats.workers = {{.share = 6, .applied = {.samples = 70}},
                    {.share = 2, .applied = {.samples = 30}},
-                   {.state = core::WorkerStats::State::SitsOut}};
+                   {.state = core::WorkerStats::State::Idle}};
   stats.samples.applied += 50;
   const Json summary = summary_json(script, stats, {});
   EXPECT_EQ(summary["samples"], 70 * 8 - 3);

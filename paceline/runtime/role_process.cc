@@ -156,7 +156,7 @@ struct Reporting {
     std::string plan = cat(static_cast<int>(stats.lockstep->mode));
     for (const core::WorkerStats& worker : stats.workers)
       plan += worker.share > 0                                    ? '+'
-              : worker.state == core::WorkerStats::State::SitsOut ? '-'
+              : worker.state == core::WorkerStats::State::Idle ? '-'
                                                                   : ' ';
     if (std::exchange(shown_plan, plan) == plan) return;
     quiet_until = std::max(quiet_until, now) + kChoiceEvery;

@@ -29,11 +29,11 @@ FIELDS = [
     "assignment",
     "load",
     "rank",
-    "numbers_sent",
+    "floats_sent",
     "indices_sent",
-    "numbers_full",
-    "numbers_ignoring_rank",
-    "numbers_of_factors",
+    "floats_full",
+    "floats_rank_agnostic",
+    "floats_sufficient_factors",
     "lower_bound",
     "survivor_sets",
     "exhaustive",
@@ -54,7 +54,7 @@ def test_json_is_as_promised(paceline):
     assert list(code) == FIELDS
     assert (code["scheme"], code["n"], code["k"], code["s"], code["d"], code["m"]) == ("ye_abbe", 6, 6, 1, 3, 2)
     assert code["assignment"][0] == [0, 1, 2] and code["load"] == [3] * 6
-    assert code["numbers_sent"] == code["lower_bound"] == 500 and code["numbers_full"] == 1000
+    assert code["floats_sent"] == code["lower_bound"] == 500 and code["floats_full"] == 1000
     assert code["survivor_sets"] == 6 and code["exhaustive"] is True
     assert code["worst_relative_error"]["float64"] < 1e-12
     assert code["worst_relative_error"]["float32"] < 1e-5
@@ -68,7 +68,7 @@ def test_the_least_possible_follows_from_who_computes_what(paceline):
     """Seven workers are one group, and each computes the whole batch: any five could send a fifth each."""
     words = ["code", "--scheme", "grouped:s=2,d=4", "-n", 7, "--size", 1000]
     code = paceline(*words, "--json").json
-    assert (code["numbers_sent"], code["lower_bound"]) == (500, 200)
+    assert (code["floats_sent"], code["lower_bound"]) == (500, 200)
     text = " ".join(paceline(*words).out.split())
     assert "this code 500 50.00% 100.0% lower bound 200 20.00% 100.0%" in text
 
@@ -90,9 +90,9 @@ def test_a_worker_may_hold_nothing(paceline):
 def test_sketches_send_few_numbers(paceline):
     code = paceline("code", "--scheme", "grouped:s=1,d=3", "-n", 6, "--shape", "64,48", "--rank", 4, "--json").json
     columns, rows = 4 + 2, 4 + 6
-    assert code["numbers_sent"] == (columns * 64 + rows * 48) // 2
+    assert code["floats_sent"] == (columns * 64 + rows * 48) // 2
     assert code["lower_bound"] == 4 * (64 + 48 - 4) // 2
-    assert code["numbers_full"] == 64 * 48
+    assert code["floats_full"] == 64 * 48
     assert code["worst_relative_error"]["float32"] < 1e-4 and code["worst_relative_error"]["float64"] is None
 
 
@@ -101,11 +101,11 @@ def test_more_work_makes_sketches_shorter_than_plain_factors(paceline, load, mos
     code = paceline(
         "code", "--scheme", "grouped:s=1", "-d", load, "-n", 6, "--shape", "120,120", "--rank", 32, "--json"
     ).json
-    assert code["numbers_ignoring_rank"] == 120 * 120 / (load - 1)
-    assert code["numbers_of_factors"] == 2 * 32 * (120 + 120) / load, (
+    assert code["floats_rank_agnostic"] == 120 * 120 / (load - 1)
+    assert code["floats_sufficient_factors"] == 2 * 32 * (120 + 120) / load, (
         "two workers of a group send each of its 32 samples"
     )
-    assert code["lower_bound"] < code["numbers_sent"] <= most * code["numbers_of_factors"]
+    assert code["lower_bound"] < code["floats_sent"] <= most * code["floats_sufficient_factors"]
     assert code["worst_relative_error"]["float32"] < 2e-5
 
 
@@ -123,7 +123,7 @@ def test_a_square_sketch_reaches_the_lower_bound(paceline, tmp_path):
         "--json",
     ).json
     sent = [matrix(tmp_path / "dump" / f"payload_{worker}.csv").size for worker in range(6)]
-    assert set(sent) == {code["numbers_sent"]} == {code["lower_bound"]} == {4 * (64 + 48 - 4) // 2}
+    assert set(sent) == {code["floats_sent"]} == {code["lower_bound"]} == {4 * (64 + 48 - 4) // 2}
     assert code["exhaustive"] and code["worst_relative_error"]["float32"] < 1e-3
     assert (
         not code["exact"]
@@ -135,9 +135,9 @@ def test_a_decomposition_reaches_the_lower_bound_and_numpy_can_rebuild_it(paceli
     code = paceline(
         "code", "--scheme", "lowrank(frc:s=1),rank=4", "-n", 4, "--shape", "48,64", "--dump", "dump", "--json"
     ).json
-    assert code["exact"] and code["numbers_sent"] - code["indices_sent"] == code["lower_bound"] == 4 * (48 + 64 - 4)
+    assert code["exact"] and code["floats_sent"] - code["indices_sent"] == code["lower_bound"] == 4 * (48 + 64 - 4)
     payload = matrix(tmp_path / "dump/payload_3.csv")[0]
-    assert payload.size == code["numbers_sent"] and payload[0] == 4
+    assert payload.size == code["floats_sent"] and payload[0] == 4
     indices, rows, weights = numpy.split(payload[1:], [4, 4 + 4 * 64])
     total = sum(matrix(tmp_path / f"dump/gradient_{p}.csv").reshape(48, 64) for p in code["assignment"][3])
     is_chosen = numpy.isin(range(48), indices)
@@ -199,7 +199,7 @@ def test_codes_of_many_workers_decode_from_every_set_tried(paceline, tmp_path, s
     encode = matrix(folder / "encode.csv")
     total = sum(matrix(folder / f"gradient_{p}.csv")[0] for p in range(code["k"]))
     payloads = numpy.stack([matrix(folder / f"payload_{w}.csv")[0] for w in range(workers)])
-    assert payloads.shape[1] == code["numbers_sent"]
+    assert payloads.shape[1] == code["floats_sent"]
     survivors = survivors_in(folder)
     assert len(survivors) == code["survivor_sets"]
     for i, there in enumerate(survivors):
@@ -239,7 +239,7 @@ def test_dumped_sketches_are_those_of_the_gradients(paceline, tmp_path, spec, wo
     p, q = max(rows, columns), min(rows, columns)
     size = (rank + 2) * p + (rank + 6) * q
     payloads = numpy.stack([matrix(folder / f"payload_{w}.csv")[0] for w in range(workers)])
-    assert payloads.shape[1] == -(-size // (code["d"] - code["s"])) == code["numbers_sent"]
+    assert payloads.shape[1] == -(-size // (code["d"] - code["s"])) == code["floats_sent"]
     gradients = [matrix(folder / f"gradient_{p}.csv").reshape(rows, columns) for p in range(code["k"])]
     total = sum(gradients) if rows >= columns else sum(gradients).T
     for i, there in enumerate(survivors_in(folder)[:10]):
@@ -275,9 +275,9 @@ def test_a_low_rank_code_is_taken_at_its_word(paceline):
     code = shown("lowrank(grouped:s=1,d=3),rank=8")
     assert (code["scheme"], code["rank"]) == ("lowrank", 8)
     assert code["spec"] == "lowrank(grouped:s=1,d=3),rank=8"
-    assert code["numbers_sent"] == (10 * 1568 + 14 * 64) // 2
+    assert code["floats_sent"] == (10 * 1568 + 14 * 64) // 2
     # A wide layer is turned, as in runs.
-    assert shown("lowrank(grouped:s=1,d=3),rank=8", shape="64,1568")["numbers_sent"] == code["numbers_sent"]
+    assert shown("lowrank(grouped:s=1,d=3),rank=8", shape="64,1568")["floats_sent"] == code["floats_sent"]
     assert shown("lowrank(grouped:s=1,d=3)")["rank"] == 8, "the default without a batch"
 
 

@@ -52,7 +52,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert resumed.returncode == 0, resumed.stderr
     second = json.loads((run / "summary.json").read_text())
     assert second["ledger"]["before"] == first["batches"] >= 30 and second["exact"], resumed.stderr
-    assert (second["batches"], second["samples"], second["samples_owed"]) == (10 * epochs, 80 * epochs, 0)
+    assert (second["batches"], second["samples"], second["samples_missing"]) == (10 * epochs, 80 * epochs, 0)
     counts = safetensors.torch.load_file(run / "checkpoints/final.safetensors")["weight"]
     assert counts.flatten().tolist() == [epochs] * 80
     again = run_script("train.py", options=["--resume", "latest"], cwd=tmp_path, EPOCHS=str(epochs))
@@ -183,5 +183,5 @@ def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, way, first_alert)
     assert [(alert["kind"], alert["rank"]) for alert in summary["alerts"]] == [(first_alert, 0)] + 3 * [("outlier", 1)]
     assert [(failure["rank"], failure["cause"]) for failure in summary["failures"]] == [(1, "outlier")]
     assert summary["alerts"][-1]["text"] in result.stderr
-    assert (summary["batches"], summary["samples_owed"]) == (200, 0)
+    assert (summary["batches"], summary["samples_missing"]) == (200, 0)
     assert float(result.stdout.split()[-1]) < 0.25

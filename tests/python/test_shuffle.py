@@ -7,7 +7,7 @@ from paceline._step.shuffle import SeedVote
 
 
 @pytest.mark.parametrize("agreed, shuffles, expected", [(0, True, ["guessed_order"]), (1, True, []), (0, False, [])])
-def test_a_main_worker_that_sits_out_reports_another_shuffle(agreed, shuffles, expected):
+def test_a_main_worker_that_is_idle_reports_another_shuffle(agreed, shuffles, expected):
     kinds = []
     vote = SeedVote(types.SimpleNamespace(report=lambda _, kind, __: kinds.append(kind)))
     for count in 0, 1:

@@ -39,7 +39,7 @@ struct Choice : ::testing::Test {
   std::vector<Candidate> workers;
 };
 
-TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerSitsOut) {
+TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerIsIdle) {
   for (const double speed : {1.0, 1.0, 1.0, 1.0 / 3, 1.0 / 50}) add(speed);
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_THAT(shares_of(chosen()), ElementsAre(5, 5, 5, 1));

@@ -342,7 +342,7 @@ void Training::join(WorkerId id) {
 
 void Training::enter_policy(WorkerId id) {
   if (strategy_.is_spare(id)) {
-    metrics_.stats().workers[id.value].state = WorkerStats::State::SitsOut;
+    metrics_.stats().workers[id.value].state = WorkerStats::State::Idle;
     return;
   }
   slots_.apply(id, SlotEvent::Join, out_.now());

@@ -38,7 +38,7 @@ std::string advice_on_waiting(const Json& status) {
   double idle = 0;
   for (const Json& worker : workers) {
     all += seconds_in(worker, "waiting");
-    if (field(worker, "sits_out") == true) idle += seconds_in(worker, "waiting");
+    if (field(worker, "idle") == true) idle += seconds_in(worker, "waiting");
   }
   if (field(status, "policy_advice").is_object()) {
     return cat(", because the batch cannot be divided: `", advised_options(status),

@@ -192,7 +192,7 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
       forecast_.restart();
       if (!worker.is_present()) means_.remove(rank);
     }
-    if (stats.workers[rank].state == StatsState::SitsOut) means_.mark_idle(rank);
+    if (stats.workers[rank].state == StatsState::Idle) means_.mark_idle(rank);
     if (stats.training && worker.is_present()) worker.measure(seconds, stats.workers[rank]);
   }
   if (!stats.training) return;
@@ -345,7 +345,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
 Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_samples,
                             const std::vector<std::string>& hosts) const {
   constexpr const char* kStates[] = {"out",      "waiting", "computing",  "done",
-                                     "sits_out", "late",    "catching_up"};
+                                     "idle", "late",    "catching_up"};
   const double units = stats.lockstep ? real(stats.lockstep->units) : 0;
   const double batch_positions =
       stats.lockstep ? units : real(core::BatchSplit::of(stats.start).positions);
@@ -371,7 +371,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     const WorkerWatch& watch = workers_[rank];
     const std::string& host = host_of(rank);
     WorkerWatch::Rates rates = watch.rates();
-    if (its.state == StatsState::SitsOut) rates = {0.0, 0.0, 0.0};
+    if (its.state == StatsState::Idle) rates = {0.0, 0.0, 0.0};
     const auto steps = rate_of(stats, rates.steps, real(its.steps));
     const auto busy = rate_of(stats, rates.busy, to_seconds(its.busy));
     const auto trained = rate_of(stats, rates.positions, real(its.applied.samples));
@@ -386,7 +386,7 @@ Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_
     worker["present"] = watch.is_present();
     worker["share"] = units > 0 ? Json(real(its.share) / units) : Json();
     worker["limit"] = its.limit > 0 ? Json(its.limit) : Json();
-    worker["sits_out"] = its.state == StatsState::SitsOut;
+    worker["idle"] = its.state == StatsState::Idle;
     worker["steps"] = its.steps;
     worker["pushed_bytes"] = its.pushed_bytes;
     worker["steps_per_second"] = or_null(steps);

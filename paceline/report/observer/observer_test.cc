@@ -303,7 +303,7 @@ TEST_F(ObserverTest, TheLossAndTheCheckpointsRaiseOneAlertEach) {
 TEST_F(ObserverTest, AnIdleWorkerDoesNotHoldBackTheLoss) {
   begin_training();
   log_loss(2);
-  stats_.workers[1].state = State::SitsOut;
+  stats_.workers[1].state = State::Idle;
   hear(0, protocol::Telemetry{.metrics = {{"loss", stats_.version, 0.5, 8}}});
   pass(2s);
   hear(1, protocol::Telemetry{});
@@ -428,7 +428,7 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
                 {"machine": "laptop", "seconds": {"computing": 54, "sending": 6}}]})");
   EXPECT_THAT(advice(status, {}),
               HasSubstr("wait 30% of the time, mostly for laptop: with `--sync elastic_bsp`"));
-  status["workers"][0]["sits_out"] = true;
+  status["workers"][0]["idle"] = true;
   EXPECT_THAT(advice(status, {}), HasSubstr("are idle"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
   EXPECT_THAT(advice(status, {.has_network = true}), HasSubstr("a faster network"));

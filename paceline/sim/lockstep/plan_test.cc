@@ -87,13 +87,13 @@ TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
   EXPECT_NEAR(at(100).encoding.bits, at(10).encoding.bits, 0.2);
 }
 
-TEST_F(Planning, AMachineSitsOutWhileItsLinkIsSlow) {
+TEST_F(Planning, AMachineIsIdleWhileItsLinkIsSlow) {
   EXPECT_GT(train(0.08, {10, seconds(12), seconds(50)}).steps[1], 140U);
   EXPECT_EQ(at(45).mode, Mode::Alone) << "after a last audit of the shared steps";
   EXPECT_EQ(at(100).route.workers, 2U);
 }
 
-TEST_F(Planning, ProbesCostLittleWhileAMachineSitsOut) {
+TEST_F(Planning, ProbesCostLittleWhileAMachineIsIdle) {
   EXPECT_LT(train(4).seconds, 203);
   EXPECT_LT(probing, 0.06 * 200);
 }
@@ -201,7 +201,7 @@ TEST_F(Epochs, ARunThatWaitsForASlowValidationDoesSoOnlyOnce) {
   EXPECT_LT(relative_time(6, 100, 20), 0.92) << "a takeover avoids the wait";
 }
 
-TEST_F(Epochs, OnlyTheWorkerThatValidatesSlowlySitsOut) {
+TEST_F(Epochs, OnlyTheWorkerThatValidatesSlowlyIsIdle) {
   setup.run.takes_over = false;
   setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(1)}, {.step = seconds(3)}};
   EXPECT_LT(relative_time(6, 100, 20), 0.66);

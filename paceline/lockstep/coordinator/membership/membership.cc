@@ -20,7 +20,7 @@ void Membership::remove(WorkerId id, std::optional<Failure> failure) {
   const Member& member = roster_.at(id);
   // The summary names the workers that were idle until the end.
   const bool has_stayed = !failure && member.has_ended() && member.report->is_sound;
-  if (!has_stayed || run_.stats_of(id).state != Metrics::State::SitsOut)
+  if (!has_stayed || run_.stats_of(id).state != Metrics::State::Idle)
     run_.metrics.set_state(id, Metrics::State::Out);
   run_.metrics.clear_share(id);
   run_.liveness.remove(id, std::move(failure));

@@ -30,7 +30,7 @@ void DryRuns::calibrate(WorkerId member) {
   expect(member, std::nullopt, tasks);
   run_.out.send(worker_node(member), protocol::Calibrate{tasks, run_.progress.rule()});
   run_.out.log(Level::Info, cat("worker ", member, " warms up while the others train"));
-  if (run_.stats_of(member).state != Metrics::State::SitsOut)
+  if (run_.stats_of(member).state != Metrics::State::Idle)
     run_.metrics.set_state(member, Metrics::State::CatchingUp);
 }
 

@@ -92,8 +92,8 @@ void Scheduler::review_busy_links(std::span<const Candidate> workers) {
 
 void Scheduler::review_idle_links() {
   for (const auto& [worker, member] : run_.roster.all()) {
-    const bool sits_out = !plan_.shares.contains(worker) && member.state == MemberState::Current;
-    if (sits_out && run_.roster.is_remote(worker) && job_.round_steps() > 0 && !rounds_.is_empty())
+    const bool is_idle = !plan_.shares.contains(worker) && member.state == MemberState::Current;
+    if (is_idle && run_.roster.is_remote(worker) && job_.round_steps() > 0 && !rounds_.is_empty())
       run_.links.review(worker, replication_.transfers.is_sending(worker));
   }
 }
@@ -135,7 +135,7 @@ void Scheduler::renew_trials() {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) && is_affordable &&
                !dry_runs_.is_busy(worker, rounds_.next_step()) &&
-               run_.step_times.sits_out(worker, run_.out.now(), planner_input_,
+               run_.step_times.retry_idle(worker, run_.out.now(), planner_input_,
                                         run_.links.of(worker), plan_.step_seconds)) {
       planner_input_.corrections = {};
       dry_runs_.allow_calibration(worker);

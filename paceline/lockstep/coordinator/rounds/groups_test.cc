@@ -35,7 +35,7 @@ TEST_F(GroupsTest, TheDefaultIsUnencryptedOnlyWhereDdpWouldBe) {
   EXPECT_EQ(backend("job", {"job", "b"}), "");
 }
 
-TEST_F(GroupsTest, AMachineThatSitsOutLeavesNcclToTheLocalGpus) {
+TEST_F(GroupsTest, AMachineThatIsIdleLeavesNcclToTheLocalGpus) {
   for (const char* cluster : {"", "job"}) {
     backend(cluster, {cluster, "b"});
     ASSERT_EQ(groups.form({kMain, kSecond}, 7), 7U);

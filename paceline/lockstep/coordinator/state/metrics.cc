@@ -85,7 +85,7 @@ void Metrics::set_phase(Phase phase, std::string failure) {
 void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates) {
   for (const Candidate& worker : candidates) {
     const bool is_in = plan.shares.contains(worker.id);
-    set_state(worker.id, is_in ? State::Computing : State::SitsOut);
+    set_state(worker.id, is_in ? State::Computing : State::Idle);
     of(worker.id).share = is_in ? plan.shares.at(worker.id) : 0;
   }
 }

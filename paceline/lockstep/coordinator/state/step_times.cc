@@ -181,7 +181,7 @@ void StepTimes::takes_part(WorkerId member) {
   if (record.trial.steps > 10 * kStepsOnTrial) record.failed_trials = 0;
 }
 
-bool StepTimes::sits_out(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
+bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
                          double run_step) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;

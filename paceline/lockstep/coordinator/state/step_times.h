@@ -42,7 +42,7 @@ class StepTimes {
 
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
   // trial. `run_step` is the time of the run's present steps, in seconds.
-  bool sits_out(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
+  bool retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
                 double run_step);
   void takes_part(WorkerId member);
 

@@ -11,7 +11,7 @@ using StepTimesTest = PartsTest;
 TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
   std::vector<int> trials;
   for (int second = 0; second < 200; ++second) {
-    if (run.step_times.sits_out(kThird, seconds(second), job.planner_input, {}, 0.1))
+    if (run.step_times.retry_idle(kThird, seconds(second), job.planner_input, {}, 0.1))
       trials.push_back(second);
   }
   EXPECT_THAT(trials, ::testing::ElementsAre(3, 8, 18, 38, 78, 158));
