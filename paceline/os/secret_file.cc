@@ -24,7 +24,7 @@ Status write_secret(const std::filesystem::path& path, std::string_view secret) 
   const std::string why = std::strerror(errno);
   if (file.is_open()) unlink(fresh.c_str());
   return fail(Code::Refused, cat("the file cannot be written: ", why),
-              "is there space, and may you write there?", path.string());
+              "check the free disk space and the folder's permissions", path.string());
 }
 
 Result<std::string> read_secret(const std::filesystem::path& path) {

@@ -33,7 +33,7 @@ class Download {
       const std::string_view bytes = std::string_view(*answer).substr(1);
       if (bytes.size() > room || os::write_all(files[piece.file].get(), bytes) < bytes.size()) {
         return fail(Code::Refused, "this machine cannot store it",
-                    "is there space in the run's folder, and may you write there?");
+                    "check the free disk space and the permissions of the run's folder");
       }
       room -= bytes.size();
       piece.offset += bytes.size();

@@ -134,7 +134,7 @@ class Writer {
     is_in_place_ = done && std::rename(fresh().c_str(), path_.c_str()) == 0;
     if (is_in_place_) return {};
     return fail(Code::Refused, cat("the model cannot be written: ", std::strerror(errno)),
-                "is there space, and may you write there?", path_.string());
+                "check the free disk space and the folder's permissions", path_.string());
   }
   json description() { return {{"bytes", size_}, {"sha256", hash_.hex()}}; }
 
@@ -633,7 +633,7 @@ Result<core::SavedProgress> move_checkpoint(const fs::path& folder, const std::s
     fs::rename(file, to / cat(name_of_update(checkpoint->version), part), error);
     if (error) {
       return fail(Code::Refused, cat("the checkpoint cannot be moved: ", error.message()),
-                  "may you write there?", to.string());
+                  "check the folder's permissions", to.string());
     }
   }
   os::sync_to_disk(to);
@@ -660,7 +660,7 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
       if (error) fs::copy_file(old, fresh, error);
       if (error) {
         return fail(Code::Refused, cat("the checkpoint cannot be copied: ", error.message()),
-                    "is there space?", fresh.string());
+                    "check the free disk space", fresh.string());
       }
     }
   }

@@ -185,7 +185,8 @@ Status write_file(const fs::path& name, std::string_view content) {
     const std::string why = std::strerror(errno);
     std::error_code error;
     fs::remove(fresh, error);
-    return refused(path, cat(what, ": ", why), "is there space, and may you write there?");
+    return refused(path, cat(what, ": ", why),
+                   "check the free disk space and the folder's permissions");
   };
   fs::remove(fresh, unknown);
   std::FILE* const file = std::fopen(fresh.c_str(), "wxe");  // "x" follows no link.

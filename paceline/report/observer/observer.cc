@@ -344,7 +344,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
 
 Json Observer::workers_json(Time now, const core::RunStats& stats, double batch_samples,
                             const std::vector<std::string>& hosts) const {
-  constexpr const char* kStates[] = {"out",      "waiting", "computing",  "done",
+  constexpr const char* kStates[] = {"out",  "waiting", "computing",  "done",
                                      "idle", "late",    "catching_up"};
   const double units = stats.lockstep ? real(stats.lockstep->units) : 0;
   const double batch_positions =
@@ -504,13 +504,11 @@ void Observer::watch_checkpoints(double seconds, const core::RunStats& stats) {
     saved_ = seconds;
     alerts_.clear("checkpoint");
   }
-  std::string_view problem = stats.checkpoints.problem;
+  const std::string& problem = stats.checkpoints.problem;  // It includes its own fix.
   if (problem.empty()) return;
-  if (problem.ends_with('?')) problem = problem.substr(0, problem.rfind("; "));  // The fix says it.
   alerts_.raise({.kind = "checkpoint",
                  .text = cat("the last checkpoint was not written: ", problem),
-                 .fix = "Make room on the disk of the run's folder, and check that you may write "
-                        "there. The run tries again",
+                 .fix = "Training continues, and the run tries again at the next checkpoint",
                  .at = seconds});
 }
 
