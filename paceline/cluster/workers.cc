@@ -106,8 +106,8 @@ void Workers::advise_main_first(const ClusterMap& map, const Child& child) {
   if (workers_on_machine(map, *map.find(parts_.self)) < 2) return;
   if (std::exchange(has_advised_, true)) return;
   parts_.turn.notify(
-      "the script has failed before its loop, beside other workers. If they write the same files, "
-      "such as a cache, add --main-first");
+      "the script failed before its training loop, while other workers ran on this machine. "
+      "If they write the same files, such as a cache, add --main-first");
 }
 
 void Workers::listen(Slot& slot, const Child& child) {

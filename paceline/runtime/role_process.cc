@@ -155,9 +155,7 @@ struct Reporting {
     reason = chosen;
     std::string plan = cat(static_cast<int>(stats.lockstep->mode));
     for (const core::WorkerStats& worker : stats.workers)
-      plan += worker.share > 0                                    ? '+'
-              : worker.state == core::WorkerStats::State::Idle ? '-'
-                                                                  : ' ';
+      plan += worker.share > 0 ? '+' : worker.state == core::WorkerStats::State::Idle ? '-' : ' ';
     if (std::exchange(shown_plan, plan) == plan) return;
     quiet_until = std::max(quiet_until, now) + kChoiceEvery;
     process.send(Notice{chosen});

@@ -15,37 +15,35 @@ std::span<const CodeEntry> codes() {
        "answer.",
        "the plain sum", "paceline/algo/coding/schemes/uncoded.cc", make_uncoded},
       {"grouped", "grouped:s=S[,d=D]", "grouped:s=1,d=3",
-       "Groups of at least D workers compute the same D partitions, and a small code inside each "
-       "group protects the components of its sum: exact from any N - S, each sends 1 / (D - S) of "
-       "a gradient. D is S + 1 if not given. The default: takes any number of workers, and its "
-       "condition does not grow with it.",
+       "The default. Groups of at least D workers compute the same D partitions, and encode their "
+       "sum. Any N - S workers give the exact gradient, and each sends 1 / (D - S) of a gradient. "
+       "D defaults to S + 1. The code stays well conditioned for any number of workers.",
        "after Kadhe et al. 2020", "paceline/algo/coding/schemes/grouped.cc", make_grouped},
       {"frc", "frc:s=S", "frc:s=1",
-       "Fractional repetition: groups of S + 1 workers compute the same partitions and send their "
-       "plain sum; one of each group suffices. S + 1 must divide the number of workers.",
+       "Fractional repetition. Groups of S + 1 workers compute the same partitions, and send "
+       "their sum. One worker of each group is enough. S + 1 must divide the number of workers.",
        "Tandon et al. 2017", "paceline/algo/coding/schemes/frc.cc", make_frc},
       {"crc", "crc:s=S", "crc:s=1",
-       "Cyclic repetition: each worker computes S + 1 neighbouring partitions and sends one "
-       "combination of them, drawn at random. Up to about 20 workers.",
+       "Cyclic repetition. Each worker computes S + 1 neighbouring partitions, and sends a random "
+       "linear combination of them. Use it for up to about 20 workers.",
        "Tandon et al. 2017", "paceline/algo/coding/schemes/crc.cc", make_crc},
       {"cyclic_mds", "cyclic_mds:s=S", "cyclic_mds:s=2",
-       "As crc with coefficients that are not drawn but shifts of one codeword. Needs an odd N - "
-       "S.",
+       "Like crc, but the coefficients are cyclic shifts of one codeword. N - S must be odd.",
        "Raviv et al. 2017", "paceline/algo/coding/schemes/cyclic_mds.cc", make_cyclic_mds},
       {"ye_abbe", "ye_abbe:s=S[,d=D]", "ye_abbe:s=1,d=3",
-       "Each worker computes D neighbouring partitions and sends 1 / (D - S) of a gradient; any "
-       "N - S suffice. D is S + 1 if not given.",
+       "Each worker computes D neighbouring partitions, and sends 1 / (D - S) of a gradient. Any "
+       "N - S workers give the exact gradient. D defaults to S + 1.",
        "Ye and Abbe 2018", "paceline/algo/coding/schemes/ye_abbe.cc", make_ye_abbe},
       {"heterogeneous", "heterogeneous:s=S,speeds=V/V/...[,d=D][,k=K]",
        "heterogeneous:s=1,speeds=1/1/2/4",
-       "Each worker computes partitions in proportion to its speed, each of K partitions (2 N if "
-       "not given) is at D workers (S + 1 if not given), and each worker sends 1 / (D - S) of a "
-       "gradient; any N - S suffice.",
+       "Each worker computes partitions in proportion to its speed, and sends 1 / (D - S) of a "
+       "gradient. Each of the K partitions has D copies. Any N - S workers give the exact "
+       "gradient. K defaults to 2 N, and D to S + 1.",
        "Wang et al. 2019", "paceline/algo/coding/schemes/heterogeneous.cc", make_heterogeneous},
       {"approximate", "approximate:s=S[,d=D][,placement=groups|cyclic]", "approximate:s=2,d=2",
-       "Any N - S workers give an estimate of the sum, not the sum: each sends the plain sum of D "
-       "partitions (2 if not given); a group that is lost is scaled out, or, with "
-       "placement=cyclic, the weights are those of least squares.",
+       "Any N - S workers give an estimate of the gradient. Each sends the sum of D partitions "
+       "(default: 2). If a group is lost, the decoder rescales the others. With placement=cyclic, "
+       "it uses least squares instead.",
        "Raviv et al. 2017, Charles and Papailiopoulos 2018",
        "paceline/algo/coding/schemes/approximate.cc", make_approximate},
   };

@@ -195,7 +195,7 @@ TEST_F(Choice, AnIdleWorkerGetsTheReasonThatKeepsItOut) {
   input.steps_left = 1;
   workers[1].has_weights = false;
   const Plan alone = choose(input, std::span(workers).first(1), {}).value();
-  EXPECT_THAT(explain(input, workers, alone), HasSubstr("in the remaining steps"));
+  EXPECT_THAT(explain(input, workers, alone), HasSubstr("too few steps remain"));
 }
 
 TEST_F(Choice, WorkersShareWholeMicroBatches) {

@@ -29,19 +29,18 @@ std::string refusal_text(Refusal refusal) {
   constexpr const char* kWayOut = "; --split-batches on uses all workers anyway";
   switch (refusal) {
     case Refusal::Upkeep:
-      return cat("a further worker would lose more time at the ends of epochs than it saves",
-                 kWayOut);
+      return cat("another worker would cost more time between epochs than it saves", kWayOut);
     case Refusal::FewSteps:
-      return cat(
-          "a further worker would not win back the time for its start in the remaining steps",
-          kWayOut);
+      return cat("too few steps remain to make up for the start-up cost of another worker",
+                 kWayOut);
     case Refusal::WasSlower:
       return cat("shared steps were slower than predicted", kWayOut);
     case Refusal::NoCredit:
       break;
   }
   return cat(
-      "the time budget cannot pay for the start of a further worker yet. The budget grows with "
+      "the time budget does not yet cover the start-up cost of another worker. The budget grows "
+      "with "
       "each step",
       kWayOut);
 }

@@ -136,7 +136,7 @@ void Scheduler::renew_trials() {
     } else if (run_.links.is_known(worker) && is_affordable &&
                !dry_runs_.is_busy(worker, rounds_.next_step()) &&
                run_.step_times.retry_idle(worker, run_.out.now(), planner_input_,
-                                        run_.links.of(worker), plan_.step_seconds)) {
+                                          run_.links.of(worker), plan_.step_seconds)) {
       planner_input_.corrections = {};
       dry_runs_.allow_calibration(worker);
     }

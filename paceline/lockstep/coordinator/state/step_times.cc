@@ -182,7 +182,7 @@ void StepTimes::takes_part(WorkerId member) {
 }
 
 bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
-                         double run_step) {
+                           double run_step) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
   if (of(member) && record.trial.steps > 0)

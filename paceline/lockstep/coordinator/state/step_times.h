@@ -43,7 +43,7 @@ class StepTimes {
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
   // trial. `run_step` is the time of the run's present steps, in seconds.
   bool retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
-                double run_step);
+                  double run_step);
   void takes_part(WorkerId member);
 
  private:

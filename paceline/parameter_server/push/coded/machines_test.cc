@@ -64,8 +64,7 @@ class OpenRun {
     std::vector<std::uint32_t> ranks;
     for (std::uint32_t w = 0; w < stats().workers.size(); ++w) {
       using enum WorkerStats::State;
-      if (stats().workers[w].state != Out && stats().workers[w].state != Idle)
-        ranks.push_back(w);
+      if (stats().workers[w].state != Out && stats().workers[w].state != Idle) ranks.push_back(w);
     }
     return ranks;
   }
