@@ -301,10 +301,20 @@ std::vector<Candidate> Scheduler::trainers() {
   return found;
 }
 
+// An idle worker skips iterations, which shifts any count that its loop keeps. If an audit has
+// found that a step depends on more than its samples, that count is a likely cause. The main worker
+// then makes all steps, even if another one is faster.
+bool Scheduler::is_bound_to_main(std::span<const Candidate> all) const {
+  return run_.progress.rule().audit_result == protocol::AuditResult::Varies &&
+         job_.script.auditing.may_count && planner_input_.is_indivisible() &&
+         std::ranges::any_of(all, &Candidate::is_main);
+}
+
 // A worker of unknown speed is calibrated first, while the others train. But workers that are ready
 // together meet in the first audit at once. It times them too, and they need no state transfer.
 bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidate> all) const {
   if (audits_.is_background()) return worker.id == audits_.trainer();
+  if (is_bound_to_main(all)) return worker.is_main;
   if (!dry_runs_.needs_calibration(worker.id)) return true;
   if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
   const double credit = std::max(0.0, job_.budget.credit());

@@ -82,6 +82,7 @@ class Scheduler {
   std::vector<Candidate> candidates(const BestReplica* best = nullptr);
   std::vector<Candidate> trainers();
   void calibrate_newcomers();
+  bool is_bound_to_main(std::span<const Candidate> all) const;
   bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
   bool is_plan_present(std::span<const Candidate> candidates) const;
   std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;

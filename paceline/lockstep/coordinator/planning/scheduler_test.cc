@@ -64,6 +64,27 @@ TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
   EXPECT_TRUE(run.stats.lockstep->reason.ends_with("cannot be divided. Accumulate"));
 }
 
+TEST_F(SchedulerTest, ALoopThatMayPickItsDataByItsCounterStaysOnTheMainWorker) {
+  measure(kMain);
+  measure(kThird);
+  for (int i = 0; i < 5; ++i)
+    run.step_times.observe(kSecond, {.units = 4, .step_nanoseconds = 10'000'000}, 3,
+                           Traffic::Gradients);
+  for (const WorkerId worker : run.roster.present()) set_report(worker, at_step(5, 1));
+  const auto trainers = [&](protocol::AuditResult audit_result, bool may_count) {
+    run.progress.set_rule({12, audit_result});
+    protocol::Enroll script = job.script;
+    script.auditing.may_count = may_count;
+    Job whole(script, run);
+    Scheduler own(run, whole, replication, members, rounds, stragglers);
+    return own.propose({best, kMain}).value().plan.value().workers();
+  };
+  using enum protocol::AuditResult;
+  EXPECT_EQ(trainers(Varies, true), std::vector{kMain});
+  EXPECT_EQ(trainers(Varies, false), std::vector{kSecond});
+  EXPECT_EQ(trainers(Differs, true), std::vector{kSecond});
+}
+
 TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
   using enum protocol::Mode;
   const Plan first{.mode = Local, .shares = {{kMain, 6}, {kSecond, 6}}};
