@@ -53,7 +53,12 @@ StepClock::StepClock(const Speed& speed, Rng rng, const Rng& run) : speed_(&spee
   for (const Together& each : speed.together) together_.push_back({run.stream(each.group)});
 }
 
-Duration StepClock::next(Time now, double part) {
+Duration StepTime::rest_of_stall(Duration elapsed) const {
+  if (elapsed < stall_begins) return {};
+  return std::max(std::min(stall_begins + stalled, length) - elapsed, Duration{});
+}
+
+StepTime StepClock::next_step(Time now, double part, std::uint32_t passes) {
   double took = std::visit([this](const auto& kind) { return draw(kind); }, speed_->step.of);
   if (speed_->jitter > 0) took *= 1 + speed_->jitter * (2 * rng_.unit() - 1);
   took *= straggling() * drifting(now) * slowed_together(now);
@@ -65,10 +70,15 @@ Duration StepClock::next(Time now, double part) {
         1.0, nanoseconds_of(speed_->fixed) / std::max(1.0, nanoseconds_of(mean_of(speed_->step))));
     took *= fixed + (1 - fixed) * part;
   }
-  took += stalls_in(took) * nanoseconds_of(speed_->stalls.length);
+  took *= passes;
+  const DrawnStalls stalls = stalls_in(took);
+  const double stalled = stalls.count * nanoseconds_of(speed_->stalls.length);
   ++steps_;
   // Each step takes at most half of the remaining range of Time, so the time never overflows.
-  return std::max(Duration{1}, bounded(took, std::min(kLongestStep, (Time::max() - now) / 2)));
+  const Duration longest = std::clamp((Time::max() - now) / 2, Duration{1}, kLongestStep);
+  if (stalled == 0) return {bounded(took, longest)};
+  return {bounded(took + stalled, longest), bounded(stalls.first, longest),
+          bounded(stalled, longest)};
 }
 
 double StepClock::draw(const Constant& constant) { return nanoseconds_of(constant.value); }
@@ -147,18 +157,19 @@ double StepClock::slowed_together(Time now) {
 }
 
 // Draws the Poisson number of stalls in `work` nanoseconds.
-double StepClock::stalls_in(double work) {
+StepClock::DrawnStalls StepClock::stalls_in(double work) {
   constexpr double kMaxDraws = 1000;
-  if (speed_->stalls.every <= Duration{}) return 0;
+  if (speed_->stalls.every <= Duration{}) return {};
   const double mean = work / nanoseconds_of(speed_->stalls.every);
-  if (mean > kMaxDraws) return mean;
+  if (mean > kMaxDraws) return {mean};
   double count = 0;
   double next = standard_exponential(rng_);
+  const double first = next * nanoseconds_of(speed_->stalls.every);
   while (next < mean) {
     ++count;
     next += standard_exponential(rng_);
   }
-  return count;
+  return {count, first};
 }
 
 double StepClock::straggling() {

@@ -126,6 +126,16 @@ struct Speed {
 // Cap on every drawn step: 116 days.
 inline constexpr Duration kLongestStep{10'000'000'000'000'000};
 
+// The course of one step. If it has several stalls, they follow each other.
+struct StepTime {
+  Duration length{};        // Including the stalls.
+  Duration stall_begins{};  // From the start of the step.
+  Duration stalled{};
+
+  // Returns how much longer a worker stays in its stall, at that time of the step.
+  Duration rest_of_stall(Duration elapsed) const;
+};
+
 // A clock draws one worker's steps in order. The speed outlives the clock.
 class StepClock {
  public:
@@ -135,7 +145,9 @@ class StepClock {
   // Draws the length of the step that begins now. It lies in [1 ns, kLongestStep], and adding it to
   // `now` cannot overflow.
   // `part` is the step's share of a whole batch.
-  Duration next(Time now, double part = 1);
+  Duration next(Time now, double part = 1) { return next_step(now, part, 1).length; }
+  // The same for a step with several passes, which are all equally slow.
+  StepTime next_step(Time now, double part, std::uint32_t passes);
 
  private:
   double draw(const Constant& constant);
@@ -149,7 +161,11 @@ class StepClock {
   double straggling();
   double drifting(Time now);
   double slowed_together(Time now);
-  double stalls_in(double work);
+  struct DrawnStalls {
+    double count = 0;
+    double first = 0;  // Nanoseconds of work before the first stall.
+  };
+  DrawnStalls stalls_in(double work);
 
   struct Episode {
     Rng rng;

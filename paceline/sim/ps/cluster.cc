@@ -222,8 +222,11 @@ Duration Cluster::draw_compute_time(Pid pid) {
   const bool is_batch = thread.job->gradients > 0;  // Under a code all its partitions may be empty.
   if (is_batch) ++slot.computed;
   // A partition takes as long as a batch. A slow step is slow for all its partitions.
-  thread.batch_takes = is_batch ? slot.clock.next(world_.now()) : Duration{};
-  return thread.batch_takes * thread.job->gradients;
+  const std::uint32_t passes = thread.job->gradients;
+  thread.began = world_.now();
+  thread.step = is_batch ? slot.clock.next_step(world_.now(), 1, passes) : StepTime{};
+  thread.batch_takes = (thread.step.length - thread.step.stalled) / std::max(passes, 1U);
+  return thread.step.length;
 }
 
 void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
@@ -236,12 +239,14 @@ void Cluster::carry_out(Pid pid, const core::ComputeMore& more) {
               });
 }
 
-// A real trainer stops between two layers, which takes no virtual time.
+// A real trainer stops between two layers, which takes no virtual time. But a stalled trainer
+// notices the cancellation only after its stall.
 void Cluster::carry_out(Pid pid, const core::Cancel& cancel) {
   ComputeThread& thread = process_of(pid).thread;
   if (!thread.job || thread.job->step != cancel.step) return;
   thread.is_cancelled = true;
-  world_.plan(world_.now(), [this, pid, serial = ++thread.serial] { finish_compute(pid, serial); });
+  world_.plan(world_.now() + thread.step.rest_of_stall(world_.now() - thread.began),
+              [this, pid, serial = ++thread.serial] { finish_compute(pid, serial); });
 }
 
 void Cluster::finish_compute(Pid pid, std::uint32_t serial) {

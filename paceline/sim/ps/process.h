@@ -18,7 +18,9 @@ namespace paceline::sim {
 struct ComputeThread {
   std::uint32_t serial = 0;  // The end of an earlier computation is ignored.
   bool is_cancelled = false;
-  Duration batch_takes{};
+  Time began{};
+  StepTime step;
+  Duration batch_takes{};  // Without stalls.
   std::unique_ptr<core::ps::Trainer> trainer;
   std::optional<core::Compute> job;
 };
