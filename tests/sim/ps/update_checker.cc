@@ -506,29 +506,29 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
 
 // An update of m samples moves by m/M of a step. M is the planned number of samples of its
 // superstep, at most one batch per worker. Under bsp and codes, an undisturbed superstep is a whole
-// step. Under an asynchronous policy, a script's whole batch is min(1, 2/M) of a step.
+// step. Under an asynchronous policy, a script's superstep is at most two steps.
 std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const double done = static_cast<double>(samples_ + skipped_) /
                       static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
   const double base = optim::lr_at(scenario_.run.schedule, scenario_.run.lr, std::min(done, 1.0));
-  const bool is_own_step =
-      scenario_.script && unit() == 1 && !scenario_.policy.starts_with("bsp") &&
-      !scenario_.policy.starts_with("backup") && !scenario_.policy.starts_with("k_sync");
+  const bool is_own_step = scenario_.script && !scenario_.policy.starts_with("bsp") &&
+                           !scenario_.policy.starts_with("backup") &&
+                           !scenario_.policy.starts_with("k_sync");
   if (is_own_step && update.pushes.size() > 1) return "invariant 2: two steps share an update";
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
   if (is_own_step) {  // SGD clips a large gradient, so it may move by less.
-    const double max_share = std::min(1.0, 2 * share);
+    const double max_share = std::min<double>(ratio(update.weight, unit()), 2 * share);
     const double given = is_corrected ? backdating.share : static_cast<double>(update.lr) / base;
     share = adam_ ? max_share : std::min(given, max_share);
   }
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("invariant 2: a share of ", share, " is backdated as ", backdating.share);
-  if (unit() > 1) return check_part(update);
+  if (unit() > 1 && !is_own_step) return check_part(update);
   const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
   const std::uint64_t whole =
-      scenario_.run.batch_size *
+      scenario_.run.batch_size * unit() *
       (may_be_rest ? code_->linear->shape().partitions : scenario_.run.workers);
   const bool is_whole =
       code_ ? !may_be_rest : (scenario_.policy == "bsp" && is_calm_ && update.weight > 0);

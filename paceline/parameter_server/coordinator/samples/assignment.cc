@@ -150,6 +150,9 @@ class PartsOnDemand : public EqualParts {
     return part;
   }
 
+ protected:
+  virtual std::uint64_t usual_parts() const { return roster_.split().parts(roster_.ready_count()); }
+
  private:
   // Some of a part's time is fixed, so four quarters take longer than the whole batch would. Eight
   // early steps have parts of half the size. From the two sizes, the scripts calibrate their time
@@ -157,13 +160,11 @@ class PartsOnDemand : public EqualParts {
   // late.
   std::uint64_t parts_in(std::uint64_t step) const override {
     constexpr std::uint64_t kEvery = 16;
-    const bool calibrates = has_others() && step < 8 * kEvery && step % kEvery == kEvery / 2;
-    return std::uint64_t{roster_.ready_count()} * (calibrates ? 2 : 1);
+    const bool calibrates = usual_parts() > 1 && step < 8 * kEvery && step % kEvery == kEvery / 2;
+    return usual_parts() * (calibrates ? 2 : 1);
   }
 
-  std::uint64_t usual_size() const {
-    return step_size() / roster_.split().parts(roster_.ready_count());
-  }
+  std::uint64_t usual_size() const { return step_size() / usual_parts(); }
 
   // Can faster workers finish their own parts and all free ones, before this one finishes another?
   bool would_finish_last(WorkerId worker) const {
@@ -173,6 +174,7 @@ class PartsOnDemand : public EqualParts {
     };
     double parts = 0;
     for (const WorkerId other : roster_.ready_workers()) {
+      if (stats_.workers[other.value].state == WorkerStats::State::Late) continue;
       if (seconds(other) == 0 || seconds(other) >= seconds(worker)) continue;
       parts += std::max(
           0.0, std::floor(queued(worker) * seconds(worker) / seconds(other) - queued(other)));
@@ -184,12 +186,14 @@ class PartsOnDemand : public EqualParts {
   std::map<WorkerId, std::uint64_t> epoch_ends_;  // End of the epoch of each worker's last part.
 };
 
-// A script's batches stay whole under an asynchronous policy. Each push is then an update of its
-// own, with the learning rate and the clipping of its step. That also holds at a barrier.
+// Under an asynchronous policy, each push of a script is an update of its own, with the learning
+// rate and the clipping of its step. That also holds at a barrier.
 //
-// With n workers, a gradient comes n - 1 updates late on average. If each update were a whole step,
-// four workers could diverge at a learning rate that suits one machine. So an update is min(1, 2/n)
-// of a step, and the mean gradient is less than two steps late (docs/explanation/learning.md).
+// Each pass has a fixed cost, so large parts are faster. But with n workers, a gradient comes n - 1
+// updates late on average. If each update were a whole step, four workers could diverge at a
+// learning rate that suits one machine. So at most two steps are in flight: a batch has n/2 parts,
+// rounded up. If it cannot be divided that far, an update counts as only 2/n of a step. The mean
+// gradient is then less than two steps late (docs/explanation/learning.md).
 class StepsOnDemand final : public PartsOnDemand {
  public:
   using PartsOnDemand::PartsOnDemand;
@@ -210,7 +214,8 @@ class StepsOnDemand final : public PartsOnDemand {
     const PendingPush& push = pushes.front();
     Weights weights = PartsOnDemand::weigh(pushes);
     weights.share = ratio(count_of(push.trained), push.first.planned);
-    weights.steps = push.first.planned > 1 ? superstep_steps(push.norm) : 1;
+    const double batches = ratio(push.first.planned, step_size());
+    if (batches > 1) weights.steps = std::min<double>(batches, kStepsInFlight) * damping(push.norm);
     return weights;
   }
 
@@ -226,16 +231,22 @@ class StepsOnDemand final : public PartsOnDemand {
   }
 
  private:
-  // Returns the 2 of the rule. At a high learning rate, stale gradients make SGD oscillate, and
+  static constexpr std::uint64_t kStepsInFlight = 2;
+
+  // Returns a factor of at most 1. At a high learning rate, stale gradients make SGD oscillate, and
   // then they grow. So SGD's gradient is clipped at 1.5 times the usual norm. Adam's steps do not
   // grow with the gradient.
-  double superstep_steps(double norm) const {
+  double damping(double norm) const {
     const bool is_sgd = roster_.optimizer_configs().front().name == "sgd";
-    return is_sgd && norms_ > 0 && norm > 0 ? 2 * std::min(1.5 * usual_norm_ / norm, 1.0) : 2;
+    return is_sgd && norms_ > 0 && norm > 0 ? std::min(1.5 * usual_norm_ / norm, 1.0) : 1;
+  }
+
+  std::uint64_t usual_parts() const override {
+    return roster_.split().parts((roster_.ready_count() + kStepsInFlight - 1) / kStepsInFlight);
   }
 
   std::uint64_t superstep_size() const override {
-    return std::max<std::uint64_t>(roster_.ready_count(), 1);
+    return std::max<std::uint64_t>(roster_.ready_count(), 1) * step_size() / usual_parts();
   }
 
   std::deque<PendingPush> held_;  // Empty between two decisions.
@@ -336,7 +347,7 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                              ledger, superstep);
   }
   const bool is_script = options.stream_unit == StreamUnit::Batches;
-  if (!split.is_split() && is_script && strategy.policy().is_asynchronous())
+  if (is_script && strategy.policy().is_asynchronous())
     return std::make_unique<StepsOnDemand>(roster, stats, ledger);
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
