@@ -33,6 +33,15 @@ std::string with_colon(std::string policy) {
   return policy;
 }
 
+// A policy may end with this option, which stands for the key sync.take_over.
+constexpr std::string_view kNoTakeover = "take_over=false";
+
+std::string without_takeover_option(std::string policy) {
+  if (policy.ends_with(cat(",", kNoTakeover)) || policy.ends_with(cat(":", kNoTakeover)))
+    policy.resize(policy.size() - kNoTakeover.size() - 1);
+  return policy;
+}
+
 // Writes down the pushes of a run.
 class Recorder final : public sim::Observer {
  public:
@@ -204,6 +213,8 @@ class Job {
       scenario.dataset_size = kDataset;
     }
     run.seed = seed_;
+    run.takes_over = !scenario.policy.ends_with(kNoTakeover);
+    if (!splits()) scenario.policy = without_takeover_option(scenario.policy);
     run.code.clear();  // The candidate replaces the configuration's code and policy.
     if (is_coded()) {
       run.code = candidate().policy;
@@ -381,9 +392,12 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
     return fail(Code::InvalidArgument, cat("'", candidate.policy, "': a policy makes no merges"),
                 cat("write ", kSplit, ":", candidate.policy.substr(at)));
   }
-  const auto policy = sync::make_policy(with_colon(candidate.policy));
+  const auto policy = sync::make_policy(without_takeover_option(with_colon(candidate.policy)));
   if (!policy) return fail(policy.error());
-  return sync::check_workers((*policy)->spec(), workers).map([&] { return (*policy)->spec(); });
+  const std::string spec = (*policy)->spec();
+  if (auto ok = sync::check_workers(spec, workers); !ok) return fail(ok.error());
+  const bool waits = (*policy)->allows_takeovers() && candidate.policy.ends_with(kNoTakeover);
+  return waits ? cat(spec, ",", kNoTakeover) : spec;
 }
 
 Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& candidates,

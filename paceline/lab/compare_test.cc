@@ -382,6 +382,11 @@ TEST(Spelling, SplitHasTheOptionsOfARun) {
   }
 }
 
+TEST(Spelling, APolicyMayWaitForLateWorkers) {
+  EXPECT_EQ(spelling_of({.policy = "dssp:take_over=false"}, 4), "dssp:3-15,take_over=false");
+  EXPECT_EQ(spelling_of({.policy = "ssp:3,take_over=false"}, 4), "ssp:3");
+}
+
 TEST(Spelling, BackupMustWaitForSomebody) {
   EXPECT_TRUE(spelling_of({.policy = "backup:3"}, 4));
   const auto none = spelling_of({.policy = "backup:4"}, 4);

@@ -140,8 +140,9 @@ Status check_set(const SimArgs& args) {
       return refuse(cat("give --compare ", set->value));
     }
     if (set->key == "sync.split_batches") return refuse(cat("give --compare ", kSplit));
-    if (set->key == "sync.take_over" || set->key == "sync.merge" ||
-        set->key == "sync.force_sharing") {
+    if (set->key == "sync.take_over")
+      return refuse("give --compare split:take_over=false, or dssp:take_over=false");
+    if (set->key == "sync.merge" || set->key == "sync.force_sharing") {
       const std::string name = set->key.substr(set->key.find('.') + 1);
       return refuse(cat("give --compare ", kSplit, ":", name, "=", set->value));
     }

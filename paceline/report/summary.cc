@@ -397,7 +397,10 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["collective_exchanges"] = lockstep ? Json(lockstep->collective_exchanges) : Json();
   out["repeated_steps"] = lockstep ? Json(lockstep->repeated_steps) : Json();
   out["stalls"] = lockstep ? list_of(lockstep->stalls, stall_json) : Json();
-  out["lateness"] = lockstep ? list_of(stats.workers, lateness_json) : Json();
+  const auto was_late = [](const core::WorkerStats& worker) { return worker.late.stalls > 0; };
+  out["lateness"] = lockstep || std::ranges::any_of(stats.workers, was_late)
+                        ? list_of(stats.workers, lateness_json)
+                        : Json();
   out["policy_advice"] = policy_advice_json(config, stats);
   out["alerts"] = alerts_json(stats);
   return out;
@@ -430,9 +433,10 @@ std::string saved_bytes_text(const Json& training) {
 }
 
 std::vector<std::string> remark_lines(const Json& training) {
-  if (field(training, "mode").is_null()) return {};
-  std::vector<std::string> lines{stalls_text(training),
-                                 printable(text(field(training, "time"), "text"))};
+  const std::string stalls = stalls_text(training);
+  if (field(training, "mode").is_null())
+    return stalls.empty() ? std::vector<std::string>{} : std::vector{stalls};
+  std::vector<std::string> lines{stalls, printable(text(field(training, "time"), "text"))};
   for (const Json& difference : list(training, "differences")) {
     const core::Difference reason{text(difference, "kind"), text(difference, "text")};
     if (!core::is_statistical(reason)) lines.push_back(cat("not exact: ", printable(reason.text)));

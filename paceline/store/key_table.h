@@ -154,10 +154,10 @@ void each_key(C& config, const Visit& visit) {
             "`float32`. Parameter server: `int4`, `int8` or `float32` on all links. If unset, "
             "asynchronous policies use `int4` on slow links."},
         sync.compression);
-  visit(
-      Key{"sync.take_over",
-          "Lockstep: other workers take over the part of a straggler. `false`: they wait for it."},
-      sync.take_over);
+  visit(Key{"sync.take_over",
+            "Lockstep, `dssp` and `elastic_bsp`: other workers take over the samples of a late "
+            "worker. `false`: they wait for it."},
+        sync.take_over);
   visit(Key{"sync.exact",
             "Lockstep: turns off approximations, such as dividing a loss that couples samples."},
         sync.exact);

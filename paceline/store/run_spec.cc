@@ -429,7 +429,7 @@ Status check_parameter_server(const RunSpec& config) {
   if (given.merge) return lacks("merges", "sync.merge");
   if (given.split_batches == SplitBatches::On && !config.is_script())
     return lacks("split batches", "sync.split_batches");
-  if (!given.take_over) return lacks("takeovers", "sync.take_over");
+  if (!given.take_over && has_code) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact gradients", "sync.exact");
   if (given.compression == Compression::BFloat16)
@@ -649,6 +649,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.timeouts.save = from_seconds(config.run.save_timeout);
   if (config.code.scheme != "none") options.code = config.code.scheme;
   options.compression = config.sync.compression;
+  options.takes_over = config.sync.take_over;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;
   if (config.is_script()) {

@@ -216,11 +216,13 @@ TEST(RunSpecTest, OnlyAPolicyOrACodeGivesAScriptTheParameterServer) {
   EXPECT_EQ(engine({code}), "servers");
   EXPECT_EQ(engine({set("sync.policy=elastic_bsp:15")}), "servers");
   EXPECT_EQ(engine({code, bsp}), "servers");
-  for (const char* each : {"sync.merge=true", "sync.compression=bf16", "sync.take_over=false"}) {
+  for (const char* each : {"sync.merge=true", "sync.compression=bf16"}) {
     EXPECT_EQ(engine({set(each)}), "lockstep");
     EXPECT_THAT(engine({set(each), bsp}), HasSubstr("leave out --sync"));
     EXPECT_THAT(engine({set(each), code}), HasSubstr("leave out --code"));
   }
+  EXPECT_EQ(engine({set("sync.take_over=false"), set("sync.policy=dssp")}), "servers");
+  EXPECT_THAT(engine({set("sync.take_over=false"), code}), HasSubstr("leave out --code"));
   EXPECT_THAT(engine({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
   EXPECT_THAT(engine({set("sync.compression=sparse")}),
               HasSubstr("use float32, bf16, int8 or int4"));

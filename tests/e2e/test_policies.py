@@ -10,7 +10,7 @@ from conftest import BIN, QUICK
 @pytest.mark.parametrize("worker", [QUICK, pytest.param({}, marks=pytest.mark.full)], ids=["eigen", "libtorch"])
 def test_trains_to_the_end_of_its_budget(train, worker):
     policy = "elastic_bsp:15"
-    run = train(policy, **worker, train__samples=4000)
+    run = train(policy, **worker, train__samples=4000, sync__take_over="false")
     summary = run.finish()
     assert summary["exit"] == "ok"
     assert summary["policy"] == policy

@@ -13,9 +13,9 @@ import sys
 import pytest
 import safetensors.torch
 import torch
-from conftest import FORCE_SHARING, run_script, start_script, wait_for_file
+from conftest import FORCE_SHARING, NO_TAKEOVER, run_script, start_script, wait_for_file
 
-POLICY = ["--sync", "elastic_bsp"]
+POLICY = ["--sync", "elastic_bsp", *NO_TAKEOVER]  # These tests count the batches that the scripts see.
 
 SCRIPT = """
 import os, pathlib, signal, sys
@@ -169,6 +169,48 @@ def test_each_batch_counts_when_the_coordinator_dies(tmp_path, readers, policy):
     (counts,) = safetensors.torch.load_file(tmp_path / "runs/latest/checkpoints/final.safetensors").values()
     assert int((counts == 0).sum()) == 0
     assert "goes on with its step" in (tmp_path / "runs/latest/logs/coordinator-0.log").read_text()
+
+
+# Worker 1 is stuck on a pipe for whole epochs. Its process still answers, so it is never lost.
+STUCK = """
+import itertools, pathlib, sys, torch, paceline
+
+loader = torch.utils.data.DataLoader(range(40), batch_size=2, num_workers=int(sys.argv[1]), shuffle=True)
+model = torch.nn.Embedding(40, 1, _weight=torch.zeros(40, 1))  # parameter i counts sample i
+optimizer = torch.optim.SGD(model.parameters(), lr=2)
+model, optimizer, loader = paceline.prepare(model, optimizer, loader)
+stuck, pipe, back = map(pathlib.Path, ["stuck", "pipe", "back"])
+own_steps = epochs_since_stuck = 0
+for epoch in itertools.count(1):
+    for rows in loader:
+        optimizer.zero_grad()
+        model(rows).mean().backward()
+        own_steps += 1
+        if paceline.rank() == 1 and own_steps == 5:
+            stuck.touch()
+            pipe.read_text()
+        if paceline.rank() == 1 and own_steps == 10:
+            back.touch()
+        optimizer.step()
+    if paceline.is_main():
+        assert (model.weight == -epoch).all(), (epoch, model.weight)
+        epochs_since_stuck += stuck.exists()
+        if epochs_since_stuck == 3:
+            pipe.write_text("")
+        if back.exists():
+            break
+"""
+
+
+@pytest.mark.parametrize("readers, policy", [(0, "dssp"), pytest.param(1, "elastic_bsp", marks=pytest.mark.full)])
+def test_the_others_train_the_samples_of_a_stuck_worker_until_it_returns(tmp_path, readers, policy):
+    (tmp_path / "train.py").write_text(STUCK)
+    os.mkfifo(tmp_path / "pipe")
+    options = ["-n", 2, "--sync", policy, "--set", "optimizer.momentum_scale=none"]
+    done = run_script(tmp_path / "train.py", readers, options=options, cwd=tmp_path)
+    assert done.returncode == 0 and "the others took over" in done.stderr, done.stderr
+    summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
+    assert summary["failures"] == [] and summary["lateness"][1]["stalls"] > 0
 
 
 BY_STEPS = """

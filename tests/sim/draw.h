@@ -24,6 +24,8 @@ TestScenario draw_hosts(std::uint64_t seed);
 TestScenario draw_reboots(std::uint64_t seed);  // The same with add_reboots().
 // Draws a coded run in which up to s hosts freeze or die at a time, but never the master.
 TestScenario draw_freezes(std::uint64_t seed);
+// Draws a run under dssp or elastic_bsp in which hosts freeze or die, but never the master.
+TestScenario draw_stalls(std::uint64_t seed);
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.
 void add_hosts(TestScenario& scenario, Duration length);

@@ -252,6 +252,53 @@ TestScenario draw_freezes(std::uint64_t seed) {
   return scenario;
 }
 
+TestScenario draw_stalls(std::uint64_t seed) {
+  Rng rng = Rng(seed).stream("stalls");
+  const auto up_to = [&](Duration max_value) {
+    return Duration{rng.between(0, max_value.count())};
+  };
+  const auto hosts = static_cast<Site>(2 + rng.below(4));
+  const std::uint64_t low = rng.below(4);
+  TestScenario scenario{{.seed = seed, .parameter_count = 12}};
+  scenario.policy = seed % 2 == 0 ? cat("dssp:", low, "-", low + rng.below(13))
+                                  : cat("elastic_bsp:", 1 + rng.below(15));
+  Duration slowest{};
+  for (Site site = 0; site < hosts; ++site) {
+    const Duration step = milliseconds(150) + up_to(milliseconds(300));
+    slowest = std::max(slowest, step);
+    scenario.speeds.push_back({.step = step, .jitter = 0.05});
+    scenario.hosts.push_back({.link = LinkOptions{.latency = up_to(milliseconds(3))}});
+  }
+  core::ps::CoordinatorOptions& run = scenario.run;
+  run.workers = run.quorum.machines = scenario.agent.min_machines = hosts;
+  run.servers = static_cast<std::uint32_t>(1 + rng.below(2));
+  run.samples = 40 * hosts * run.batch_size;
+  run.checkpoints.every = seconds(5);
+  if (rng.chance(1, 4)) run.compression = Compression::Int4;
+  scenario.agent.lost_after = run.timeouts.silence = seconds(6) + up_to(seconds(9));
+  scenario.agent.minority_timeout = seconds(30);
+
+  const Site victims = hosts == 5 ? 2 : 1;  // A majority remains.
+  const std::uint64_t first = rng.below(hosts - 1);
+  for (Site victim = 0; victim < victims; ++victim) {
+    using enum HostFault::Kind;
+    scenario.host_faults.push_back({.kind = rng.chance(1, 4) ? SwitchOff : Pause,
+                                    .site = static_cast<Site>(1 + (first + victim) % (hosts - 1)),
+                                    .at = seconds(4) + up_to(seconds(4)),
+                                    .length = up_to(seconds(12))});
+  }
+  // The timeout is four steps, and another worker needs one step for the samples. If a second
+  // frozen host gets those samples, it has twice the timeout. Half a second covers the timers.
+  scenario.longest_step = (victims == 1 ? 6 : 15) * slowest + victims * milliseconds(500);
+
+  if (rng.chance(1, 2)) return scenario;
+  ScriptOptions script{.reads_ahead = rng.below(4), .epochs = 1 + rng.below(3)};
+  if (rng.chance(1, 2)) script.positions = 2 + rng.below(10);
+  scenario.dataset_size = 100 * script.positions / script.epochs;
+  run_as_script(scenario, std::move(script));
+  return scenario;
+}
+
 void partition(TestScenario& scenario, const std::vector<Site>& side, Time begin, Time end) {
   for (const Site site : side) {
     for (Site other = 0; other < scenario.hosts.size(); ++other) {

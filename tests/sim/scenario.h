@@ -86,7 +86,8 @@ struct TestScenario : Scenario {
   // If true, the faults may be too severe for any run to survive. If false, a run that exits with a
   // code other than 0 breaks invariant 5.
   bool may_fail = false;
-  // Set if the code covers all faults. A longer time between two updates then breaks invariant 17.
+  // Set if the run tolerates all faults. A longer time between two updates then breaks
+  // invariant 17.
   std::optional<Duration> longest_step;
 
   // After this time no new fault hits a host, and none joins.

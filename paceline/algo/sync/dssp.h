@@ -26,7 +26,7 @@ namespace paceline::sync {
 //   - The end of the oldest step starts a new count. So Algorithm 2 looks only at that one push,
 //     and runs again after each event, for every waiting worker.
 //   - A step is measured from the release to the push, without the time that a worker waits.
-//   - Workers come and go. A worker that returns keeps its lead.
+//   - Workers come and go. A worker that returns keeps its lead. A stalled worker leaves too.
 //
 // Invariants:
 //   (1) no worker is released with a lead above `high`, and none waits with at most `low`;
@@ -39,6 +39,7 @@ class DSSP final : public PolicyBase {
   // Requires low <= high.
   DSSP(Step low, Step high) : low_(low), high_(high) {}
   std::string spec() const override;
+  bool allows_takeovers() const override { return true; }
 
  private:
   struct Worker {

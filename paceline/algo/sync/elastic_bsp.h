@@ -40,7 +40,7 @@ namespace paceline::sync {
 //     published code begins with the last push (Points::Paper).
 //   - The policy predicts R_p = max(R, ceil(2 max I / I_p)) steps of worker p (I: time of a step).
 //     That covers two steps of the slowest worker. With R alone, fast workers wait.
-//   - Workers come and go.
+//   - Workers come and go. A stalled worker leaves too, unless an option selects a published form.
 //
 // Invariants:
 //   (1) a push is applied once: when it comes, or at the next barrier;
@@ -70,6 +70,9 @@ class ElasticBSP final : public PolicyBase {
 
   explicit ElasticBSP(Options options) : options_(options) {}
   std::string spec() const override;
+  bool allows_takeovers() const override {
+    return options_.predictor == Predictor::Mean && options_.points == Points::Future;
+  }
 
  private:
   struct Worker {

@@ -26,8 +26,8 @@ struct Pushed {
   bool operator==(const Pushed&) const = default;
 };
 
-// A worker is gone, or there is not a batch left for it. A gradient that it pushed before still
-// counts.
+// A worker is gone or late, or there is not a batch left for it. A gradient that it pushed before
+// still counts.
 struct Left {
   WorkerId worker;
   // If true, the worker's process may restart, and then Joined follows. If the run gives the worker
@@ -89,6 +89,8 @@ class SyncPolicy {
   virtual bool reserves_slots() const { return false; }
   // May it drop a push that was computed before the last update?
   virtual bool drops_late_pushes() const { return false; }
+  // May the run cancel a step that is far overdue? The policy then gets Left, and later Joined.
+  virtual bool allows_takeovers() const { return false; }
   // Is each update the mean over all samples of its superstep? Then a superstep can be one batch of
   // a script, and the run makes the steps of one machine.
   virtual bool applies_whole_supersteps() const { return false; }

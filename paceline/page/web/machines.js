@@ -31,7 +31,7 @@ function machineColumns(run, isLive) {
       cell: (share) => el("div.with-bar", el("span", percentText(share, run.workers.length > 12 ? 1 : 0)), meter(share / mostShare || 0)) },
     { name: "Waits", kind: "bar", value: (worker) => sharesOf(worker.seconds)?.[WAITING],
       cell: (share, worker) => el("div.with-bar", el("span", percentText(share)), timeBar(sharesOf(worker.seconds))) },
-    run.stalls.length > 0 && { name: "Stalls", value: (worker) => run.field("lateness")?.[worker.rank]?.stalls, cell: countText },
+    run.field("lateness")?.some((worker) => worker.stalls > 0) && { name: "Stalls", value: (worker) => run.field("lateness")?.[worker.rank]?.stalls, cell: countText },
     { name: "Memory", value: (worker) => worker.memory_bytes, cell: (_, worker) => memoryCell(worker) },
     isNumber(run.field("bytes")?.saved) ? { name: "Pushed", value: (worker) => worker.pushed_bytes, cell: bytesText }
       : { name: "Sent", value: (worker) => worker.sent_bytes, cell: bytesText },

@@ -144,12 +144,33 @@ void Metrics::cancelled(WorkerId id) {
   stats_.workers[id.value].state = WorkerStats::State::Waiting;
 }
 
+// The run has stood still since its last update, or since the last stall that it has counted.
+void Metrics::begin_stall(WorkerId id) {
+  Time since = stats_.last_applied;
+  for (const auto& [other, began] : late_since_) since = std::max(since, began);
+  WorkerStats& worker = stats_.workers[id.value];
+  worker.state = WorkerStats::State::Late;
+  ++worker.late.stalls;
+  worker.late.cost += out_.now() - since;
+  ++stats_.pushes.cancelled;
+  late_since_[id] = out_.now();
+}
+
+void Metrics::end_stall(WorkerId id) {
+  const auto stall = late_since_.extract(id);
+  if (!stall) return;
+  WorkerStats& worker = stats_.workers[id.value];
+  worker.state = WorkerStats::State::Waiting;
+  worker.late.away += out_.now() - stall.mapped();
+}
+
 void Metrics::drained(WorkerId id) {
   waits_since_[id.value].reset();
   stats_.workers[id.value].state = WorkerStats::State::Done;
 }
 
 void Metrics::left(WorkerId id, bool others_stay) {
+  end_stall(id);
   waits_since_[id.value].reset();
   stats_.workers[id.value].state = WorkerStats::State::Out;
   if (others_stay) losses_.forget(id);
@@ -168,7 +189,6 @@ void Metrics::applied(std::span<const PendingPush> pushes, const Settlement& set
                       Version version) {
   stats_.last_applied = out_.now();
   stats_.pushes.applied += pushes.size();
-  if (pushes.size() > 1) ++stats_.pushes.barriers;
   for (const PendingPush& push : pushes) {
     ++stats_.pushes.staleness[version - push.version];
     ++stats_.workers[push.id.worker.value].applied.pushes;

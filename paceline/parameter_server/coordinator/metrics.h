@@ -43,6 +43,8 @@ class Metrics {
   void pushed(WorkerId worker);
   void released(WorkerId worker);
   void cancelled(WorkerId worker);
+  void begin_stall(WorkerId worker);
+  void end_stall(WorkerId worker);  // No effect unless the worker is late.
   void drained(WorkerId worker);
   void left(WorkerId worker, bool others_stay);
   std::string last_problem(WorkerId worker) const;
@@ -69,6 +71,7 @@ class Metrics {
   Outbox& out_;
   RunStats stats_;
   LossMean losses_;
+  std::map<WorkerId, Time> late_since_;
   ClockGap gap_;
   std::vector<std::optional<Time>> waits_since_;  // [workers] from a complete push to the release
   std::map<WorkerId, std::string> problems_;      // why a worker's last batch gave no gradient

@@ -55,6 +55,7 @@ struct CoordinatorOptions {
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
   std::optional<Compression> compression = {};  // For all links. If unset, the run chooses.
+  bool takes_over = true;  // The run goes on without a late worker, if the policy allows that.
 
   std::string_view unit() const {
     return stream_unit == StreamUnit::Batches ? "batches" : "samples";

@@ -11,6 +11,12 @@ namespace paceline::core::ps {
 namespace {
 
 constexpr Duration kLastPushDeadline = std::chrono::seconds(3);  // after a goodbye
+constexpr Duration kMissedHeartbeat = std::chrono::seconds(2);
+
+bool applies_several_pushes(const protocol::Decide& decide) {
+  return decide.updates.size() > 1 ||
+         (decide.updates.size() == 1 && decide.updates.front().pushes.size() > 1);
+}
 
 }  // namespace
 
@@ -83,13 +89,17 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   protocol::Decide decide;
   const bool has_updates = !decision.apply.empty();
   for (const sync::Apply& update : decision.apply) apply(update, decide);
+  if (applies_several_pushes(decide)) ++metrics_.stats().pushes.barriers;
   note_contributions(decision);
   for (const PushId& push : decision.drop) {
     drop(push, decide);
     ++metrics_.stats().pushes.dropped;
     out_.send(worker_node(push.worker), protocol::Dropped{push});
   }
-  for (const WorkerId worker : decision.cancel) cancel(worker, decide);
+  for (const WorkerId worker : decision.cancel) {
+    cancel(worker, decide);
+    metrics_.cancelled(worker);
+  }
   if (pushes_.size() == 0) ledger_.begin_superstep();  // Nobody owes a push, so this is a barrier.
   for (const WorkerId worker : decision.release) release(worker, decide);
   if (has_updates && evaluations_.is_due(ledger_.applied_count()) && roster_.evaluator().in &&
@@ -159,7 +169,7 @@ void Training::compare_with_one_machine(const protocol::Update& update) {
   } else if (update.share < 1 && !strategy_.policy().applies_whole_supersteps()) {
     add_reason(metrics_.stats().pushes.differences,
                {"policy",
-                "the policy has applied parts of a batch one by one, computed on older weights, so "
+                "the policy has applied the gradients one by one, computed on older weights, so "
                 "the model may have learned less than on one machine: compare the final losses. "
                 "--sync bsp makes the steps of one machine"});
   }
@@ -204,7 +214,6 @@ void Training::cancel(WorkerId id, protocol::Decide& decide) {
   drop(push, decide);
   leases_.take_back(id);
   ++leases_[id].next_step;
-  metrics_.cancelled(id);
   out_.send(worker_node(id), protocol::Dropped{push, true});
 }
 
@@ -214,6 +223,8 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   if (!leases_.supply(id) && !is_in_flight) return drain(id);
   slots_.apply(id, SlotEvent::Release, out_.now());
   metrics_.released(id);
+  const auto& batches = worker.samples.batches();
+  deadlines_.released(id, batches.empty() ? 0 : batches.front().begin, out_.now());
   if (is_in_flight) return;  // It has its samples and its parameters.
   worker.incarnation = roster_.incarnation(id);
   worker.step = worker.next_step;
@@ -222,7 +233,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
                   .version = version_,
                   .samples_applied = ledger_.applied_count(),
                   .is_held = std::vector<bool>(options_.servers),
-                  .first = {.planned = worker.samples.batches().front().planned}});
+                  .first = {.planned = batches.front().planned}});
   decide.recipients.push_back({worker_node(id), push.incarnation, push.step,
                                compression_.choose(id, ledger_.is_at_stop(roster_.epochs()))});
 }
@@ -288,6 +299,8 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);
   metrics_.pushed(id);
+  deadlines_.pushed(id, out_.now());
+  deadlines_.computed({push->first.begin, push->first.count});
   if (push->trained.empty()) {
     note_empty(held.push);
   } else {
@@ -346,7 +359,36 @@ void Training::enter_policy(WorkerId id) {
     return;
   }
   slots_.apply(id, SlotEvent::Join, out_.now());
+  metrics_.end_stall(id);
   feed(sync::Joined{id});
+}
+
+// An overdue worker is late only if another worker waits. Until then its gradient is still useful.
+//
+// The main script must see the end of each epoch, and may validate or save for any length of time
+// (ADR 23). So while its process answers, the run waits for its overdue step. The other scripts
+// probably validate too, and cancelling their steps would not end that wait.
+std::vector<WorkerId> Training::late_workers() const {
+  if (!options_.takes_over || !strategy_.policy().allows_takeovers()) return {};
+  if (slots_.count(SlotState::Waiting) + slots_.count(SlotState::Drained) == 0) return {};
+  std::vector<WorkerId> overdue = deadlines_.overdue(out_.now());
+  const WorkerId main = roster_.machines().main();
+  const bool is_main_busy =
+      options_.stream_unit == StreamUnit::Batches && std::ranges::binary_search(overdue, main) &&
+      !std::ranges::binary_search(roster_.silent(out_.now(), kMissedHeartbeat), main);
+  if (is_main_busy) overdue.clear();
+  return overdue;
+}
+
+// The worker leaves only the policy. It keeps its incarnation, so it needs just one pull to return.
+void Training::take_over(WorkerId id) {
+  out_.log(Level::Info, cat("worker ", id, " is late; the others take its ", options_.unit()));
+  deadlines_.missed(id);
+  metrics_.begin_stall(id);
+  protocol::Decide decide;
+  cancel(id, decide);
+  publish(std::move(decide));
+  feed(sync::Left{id});
 }
 
 // The worker has no samples, so the policy must not wait for it.
@@ -388,6 +430,7 @@ void Training::leave(WorkerId id, Departure departure) {
                           roster_.machines().is_present(id);
   slots_.apply(id, keeps_slot ? SlotEvent::Lose : SlotEvent::Leave, out_.now());
   metrics_.left(id, roster_.count() > 0);
+  deadlines_.left(id);
   if (ending_) return;
 
   protocol::Decide decide;
@@ -410,6 +453,8 @@ void Training::leave(WorkerId id, Departure departure) {
 
 // At the end of an epoch the drained workers wait for the samples of a host that is cut off.
 bool Training::waits_for(std::span<const WorkerId> workers) const {
+  const auto is_cancelled = [&](WorkerId id) { return slots_[id] == SlotState::Cancelled; };
+  if (!strategy_.code() && std::ranges::all_of(workers, is_cancelled)) return false;
   if (options_.samples == 0 && slots_.count(SlotState::Drained) > 0) return true;
   if (ending_) return false;
   std::uint32_t computing = 0;
@@ -426,6 +471,8 @@ void Training::tick(ExitCode failure) {
     if (now - since > kLastPushDeadline) dismiss(id);
   }
   if (ending_) return;
+  deadlines_.tick(now);
+  for (const WorkerId id : late_workers()) take_over(id);
   for (const auto& [id, since] : std::map(slots_.away())) {
     if (now - since <= options_.timeouts.slot && roster_.machines().is_present(id)) continue;
     slots_.apply(id, SlotEvent::GiveUp, now);  // The lost worker did not come back in time.

@@ -12,6 +12,7 @@
 #include "paceline/parameter_server/coordinator/compression_choice.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
+#include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
 #include "paceline/parameter_server/coordinator/samples/leases.h"
 #include "paceline/parameter_server/coordinator/update_rule.h"
@@ -114,6 +115,8 @@ class Training {
   protocol::RunProgress progress() const;
 
   void enter_policy(WorkerId worker);
+  std::vector<WorkerId> late_workers() const;
+  void take_over(WorkerId worker);
   void drain(WorkerId worker);
   void recall_drained();
   void dismiss(WorkerId worker);
@@ -139,6 +142,7 @@ class Training {
   CompressionChoice compression_{options_, roster_.machines(), metrics_.stats(),
                                  strategy_.policy().is_asynchronous() && !strategy_.code()};
   Quarantine quarantine_;
+  StepDeadlines deadlines_;
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
 
   std::deque<Event> events_;  // The first one is being decided.

@@ -234,7 +234,10 @@ void Worker::compute_next() {
 }
 
 void Worker::on(const GradientComputed& computed) {
-  if (!slot_.end_task()) return compute_next();
+  if (!slot_.end_task()) {
+    compute_next();
+    return ask_for_samples();
+  }
   if (!computed.error.empty()) return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
   const Time floor = slot_.hold(computed);
   if (out_.now() < floor) return out_.emit(SetTimer{TimerId::StepFloor, floor});
@@ -324,7 +327,8 @@ void Worker::from_server(std::uint32_t server, const protocol::Extend& question)
 }
 
 void Worker::on(const MoreComputed& computed) {
-  if (slot_.end_task()) {
+  const bool is_wanted = slot_.end_task();
+  if (is_wanted) {
     if (!computed.error.empty())
       return fail(ExitCode::Failed, cat("no gradient: ", computed.error));
     if (computed.payload) {
@@ -333,6 +337,7 @@ void Worker::on(const MoreComputed& computed) {
     }
   }
   compute_next();
+  if (!is_wanted) ask_for_samples();
 }
 
 // ---- what is unanswered ----
@@ -387,8 +392,10 @@ void Worker::from_server(std::uint32_t server, const protocol::Pong& pong) {
   stay_->shards.take(server, pong, awaited_step());
 }
 
+// A cancelled step may be stuck, for example in a loader. The worker asks only after that step has
+// ended, because the others would wait for its new samples too.
 void Worker::ask_for_samples() {
-  if (session_.state() != SessionState::Training || slot_.has_work()) return;
+  if (session_.state() != SessionState::Training || !slot_.is_free()) return;
   out_.send(kCoordinator, protocol::Ask{stay_->incarnation, stay_->steps.next_step()});
 }
 

@@ -289,11 +289,11 @@ TEST_F(WorkerTest, ACancelledStepIsLetGoWhereverItIs) {
   computing();
   const Outputs while_computing = cancel(0);
   EXPECT_THAT(all_of<Cancel>(while_computing), SizeIs(1));
-  EXPECT_THAT(sent<protocol::Ask>(while_computing), ElementsAre(protocol::Ask{1, 1}));
-  EXPECT_THAT(all_of<Compute>(begin(1)), IsEmpty()) << "the other thread is busy";
+  EXPECT_THAT(sent<protocol::Ask>(while_computing), IsEmpty()) << "the other thread is busy";
   const Outputs next = computed(0);
   EXPECT_THAT(sent<protocol::Push>(next), IsEmpty());
-  EXPECT_THAT(all_of<Compute>(next), SizeIs(1));
+  EXPECT_THAT(sent<protocol::Ask>(next), ElementsAre(protocol::Ask{1, 1}));
+  EXPECT_THAT(all_of<Compute>(begin(1)), SizeIs(1));
   computed(1);
   cancel(1);
   EXPECT_THAT(sent<protocol::PushQuery>(tick()), IsEmpty()) << "it was pushed";

@@ -28,6 +28,7 @@ class PolicyLane final : public Lane {
     if (!dropped->cancelled) return;
     guess(now);
     forget(now);
+    if (is_present()) changes_ = {{WorkerState::Late, now}};
     cancelled_ = {dropped->push.step, now};
   }
 

@@ -64,7 +64,11 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       version_ = stats.version;
       stepped_ = world_.now();
     }
-    const bool trains = version_ > 0 && stats.phase <= core::Phase::Training;
+    // The phase outlasts a script's last step, until the hosts have agreed on the run's end.
+    const auto& script = test_.script;
+    const bool is_trained =
+        script && stats.samples.applied * script->positions >= script->end(test_.dataset_size);
+    const bool trains = version_ > 0 && stats.phase <= core::Phase::Training && !is_trained;
     if (trains && world_.now() - stepped_ > *test_.longest_step)
       fail(cat("invariant 17: the run makes no step since ", fixed(to_seconds(stepped_), 3), " s"));
   }
@@ -234,7 +238,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       see_checkpoint(save->checkpoint);
     } else if (const auto* cancel = std::get_if<core::Cancel>(&output);
                cancel && process.is_blocked) {
-      // A script that waits for its loader notices nothing.
+      // A script that has ended notices nothing. Another one stops waiting for its lease.
       process.thread.is_cancelled |= process.thread.job->step == cancel->step;
       return;
     }
@@ -314,6 +318,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (script == nullptr) return false;
     if (!script->has_ended() && script->ends_before(job.begin)) end_script(pid);
     if (script->has_ended()) return true;
+    if (process.thread.is_cancelled) return false;
     return !script->can_begin(job.begin,
                               std::get<std::unique_ptr<core::ps::Worker>>(process.role)->samples());
   }

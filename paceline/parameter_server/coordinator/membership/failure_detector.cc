@@ -74,7 +74,7 @@ void FailureDetector::warn_of(WorkerId worker) {
   warned->second = out_.now();
   out_.log(Level::Warning,
            cat("worker ", worker, " has been silent for ", seconds_text(kShortSilence), "; after ",
-               seconds_text(options_.timeouts.silence), " the others take its ", options_.unit()),
+               seconds_text(options_.timeouts.silence), " it counts as lost"),
            topic_of(Topic::Kind::Silent, worker_node(worker)));
 }
 

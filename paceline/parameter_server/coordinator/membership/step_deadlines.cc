@@ -1,0 +1,83 @@
+#include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace paceline::core::ps {
+namespace {
+
+// Other jobs can make a shared machine two or three times slower from one step to the next.
+constexpr int kTimeoutOverPrediction = 4;
+constexpr int kFirstStepOverLongest = 4;
+constexpr Duration kSchedulingJitter = std::chrono::milliseconds(100);
+constexpr Duration kMaxTickInterval = std::chrono::milliseconds(500);
+constexpr std::size_t kRecentSteps = 7;
+
+}  // namespace
+
+void StepDeadlines::released(WorkerId id, std::uint64_t position, Time now) {
+  Worker& worker = workers_[id];
+  worker.released = now;
+  worker.position = position;
+}
+
+// A mean would remember one long validation for many steps.
+void StepDeadlines::pushed(WorkerId id, Time now) {
+  Worker& worker = workers_[id];
+  const Duration took = now - std::exchange(worker.released, std::nullopt).value_or(now);
+  if (worker.recent.size() == kRecentSteps) worker.recent.erase(worker.recent.begin());
+  worker.recent.push_back(took);
+  std::vector<Duration> sorted = worker.recent;
+  std::ranges::sort(sorted);
+  worker.prediction = std::max({took, sorted[(sorted.size() - 1) / 2], Duration{1}});
+  worker.missed = {};
+}
+
+void StepDeadlines::missed(WorkerId id) {
+  Worker& worker = workers_[id];
+  worker.missed = timeout(worker, longest_prediction());
+  missed_[worker.position] = worker.missed;
+  worker.released.reset();
+}
+
+void StepDeadlines::left(WorkerId id) { workers_.erase(id); }
+
+void StepDeadlines::computed(protocol::Range samples) {
+  missed_.erase(missed_.lower_bound(samples.begin),
+                missed_.lower_bound(samples.begin + samples.count));
+}
+
+void StepDeadlines::tick(Time now) {
+  const Duration interval = now - std::exchange(ticked_, now).value_or(now);
+  if (interval <= kMaxTickInterval) return;
+  for (auto& [id, worker] : workers_) {
+    if (worker.released) worker.released = std::min(*worker.released + interval, now);
+  }
+}
+
+std::vector<WorkerId> StepDeadlines::overdue(Time now) const {
+  const Duration longest = longest_prediction();
+  if (longest == Duration{}) return {};
+  std::vector<WorkerId> found;
+  for (const auto& [id, worker] : workers_) {
+    if (worker.released && now - *worker.released > timeout(worker, longest)) found.push_back(id);
+  }
+  return found;
+}
+
+Duration StepDeadlines::longest_prediction() const {
+  Duration longest{};
+  for (const auto& [id, worker] : workers_) longest = std::max(longest, worker.prediction);
+  return longest;
+}
+
+Duration StepDeadlines::timeout(const Worker& worker, Duration longest) const {
+  const Duration prediction =
+      worker.recent.empty() ? kFirstStepOverLongest * longest : worker.prediction;
+  const auto samples = missed_.find(worker.position);
+  const Duration missed =
+      std::max(worker.missed, samples == missed_.end() ? Duration{} : samples->second);
+  return std::max(kTimeoutOverPrediction * prediction + kSchedulingJitter, 2 * missed);
+}
+
+}  // namespace paceline::core::ps
