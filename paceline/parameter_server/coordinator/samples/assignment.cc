@@ -191,9 +191,9 @@ class PartsOnDemand : public EqualParts {
 //
 // Each pass has a fixed cost, so large parts are faster. But with n workers, a gradient comes n - 1
 // updates late on average. If each update were a whole step, four workers could diverge at a
-// learning rate that suits one machine. So at most two steps are in flight: a batch has n/2 parts,
-// rounded up. If it cannot be divided that far, an update counts as only 2/n of a step. The mean
-// gradient is then less than two steps late (docs/explanation/learning.md).
+// learning rate that suits one machine. So a batch has n - 1 parts, and the mean gradient is one
+// step late. If a batch cannot be divided that far, an update counts as at most 2/n of a step. The
+// mean gradient is then less than two steps late (docs/explanation/learning.md).
 class StepsOnDemand final : public PartsOnDemand {
  public:
   using PartsOnDemand::PartsOnDemand;
@@ -215,7 +215,7 @@ class StepsOnDemand final : public PartsOnDemand {
     Weights weights = PartsOnDemand::weigh(pushes);
     weights.share = ratio(count_of(push.trained), push.first.planned);
     const double batches = ratio(push.first.planned, step_size());
-    if (batches > 1) weights.steps = std::min<double>(batches, kStepsInFlight) * damping(push.norm);
+    if (batches > 1) weights.steps = std::min(batches, kMaxStepsInFlight) * damping(push.norm);
     return weights;
   }
 
@@ -231,7 +231,7 @@ class StepsOnDemand final : public PartsOnDemand {
   }
 
  private:
-  static constexpr std::uint64_t kStepsInFlight = 2;
+  static constexpr double kMaxStepsInFlight = 2;
 
   // Returns a factor of at most 1. At a high learning rate, stale gradients make SGD oscillate, and
   // then they grow. So SGD's gradient is clipped at 1.5 times the usual norm. Adam's steps do not
@@ -242,7 +242,7 @@ class StepsOnDemand final : public PartsOnDemand {
   }
 
   std::uint64_t usual_parts() const override {
-    return roster_.split().parts((roster_.ready_count() + kStepsInFlight - 1) / kStepsInFlight);
+    return roster_.split().parts(std::max(roster_.ready_count(), 1U) - 1);
   }
 
   std::uint64_t superstep_size() const override {
