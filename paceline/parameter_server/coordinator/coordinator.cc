@@ -382,6 +382,7 @@ void Coordinator::on(const LeaseRenewed&) {
 
 void Coordinator::on(const TimerFired& fired) {
   if (fired.id == TimerId::Tick) tick();
+  if (fired.id == TimerId::Wake && training_) training_->take_over_from_late_workers();
 }
 
 void Coordinator::tick() {

@@ -368,16 +368,19 @@ void Training::enter_policy(WorkerId id) {
 // The main script must see the end of each epoch, and may validate or save for any length of time
 // (ADR 23). So while its process answers, the run waits for its overdue step. The other scripts
 // probably validate too, and cancelling their steps would not end that wait.
-std::vector<WorkerId> Training::late_workers() const {
-  if (!options_.takes_over || !strategy_.policy().allows_takeovers()) return {};
-  if (slots_.count(SlotState::Waiting) + slots_.count(SlotState::Drained) == 0) return {};
-  std::vector<WorkerId> overdue = deadlines_.overdue(out_.now());
+void Training::take_over_from_late_workers() {
+  if (ending_ || !options_.takes_over || !strategy_.policy().allows_takeovers()) return;
+  deadlines_.tick(out_.now());
+  if (slots_.count(SlotState::Waiting) + slots_.count(SlotState::Drained) == 0) return;
+  if (const auto next = deadlines_.next_after(out_.now()))
+    out_.emit(SetTimer{TimerId::Wake, *next});
+  const std::vector<WorkerId> overdue = deadlines_.overdue(out_.now());
   const WorkerId main = roster_.machines().main();
   const bool is_main_busy =
       options_.stream_unit == StreamUnit::Batches && std::ranges::binary_search(overdue, main) &&
       !std::ranges::binary_search(roster_.silent(out_.now(), kMissedHeartbeat), main);
-  if (is_main_busy) overdue.clear();
-  return overdue;
+  if (is_main_busy) return;
+  for (const WorkerId id : overdue) take_over(id);
 }
 
 // The worker leaves only the policy. It keeps its incarnation, so it needs just one pull to return.
@@ -471,8 +474,7 @@ void Training::tick(ExitCode failure) {
     if (now - since > kLastPushDeadline) dismiss(id);
   }
   if (ending_) return;
-  deadlines_.tick(now);
-  for (const WorkerId id : late_workers()) take_over(id);
+  take_over_from_late_workers();
   for (const auto& [id, since] : std::map(slots_.away())) {
     if (now - since <= options_.timeouts.slot && roster_.machines().is_present(id)) continue;
     slots_.apply(id, SlotEvent::GiveUp, now);  // The lost worker did not come back in time.

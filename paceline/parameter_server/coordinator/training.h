@@ -72,6 +72,7 @@ class Training {
   bool take(std::uint32_t server, const protocol::Held& held);
   // failure: the exit code if the run cannot go on for lack of workers.
   void tick(ExitCode failure);
+  void take_over_from_late_workers();  // Call it when the timer Wake fires.
 
   void postpone(Duration time);  // The coordinator was frozen for `time`.
   void checkpoint();             // Takes a checkpoint now.
@@ -115,7 +116,6 @@ class Training {
   protocol::RunProgress progress() const;
 
   void enter_policy(WorkerId worker);
-  std::vector<WorkerId> late_workers() const;
   void take_over(WorkerId worker);
   void drain(WorkerId worker);
   void recall_drained();

@@ -9,7 +9,7 @@ namespace {
 // Other jobs can make a shared machine two or three times slower from one step to the next.
 constexpr int kTimeoutOverPrediction = 4;
 constexpr int kFirstStepOverLongest = 4;
-constexpr Duration kSchedulingJitter = std::chrono::milliseconds(100);
+constexpr Duration kSchedulingJitter = std::chrono::milliseconds(50);
 constexpr Duration kMaxTickInterval = std::chrono::milliseconds(500);
 constexpr std::size_t kRecentSteps = 7;
 
@@ -56,11 +56,28 @@ void StepDeadlines::tick(Time now) {
 }
 
 std::vector<WorkerId> StepDeadlines::overdue(Time now) const {
+  std::vector<WorkerId> found;
+  for (const auto& [id, deadline] : deadlines()) {
+    if (deadline <= now) found.push_back(id);
+  }
+  return found;
+}
+
+std::optional<Time> StepDeadlines::next_after(Time now) const {
+  std::optional<Time> next;
+  for (const auto& [id, deadline] : deadlines()) {
+    if (deadline > now) next = std::min(next.value_or(deadline), deadline);
+  }
+  return next;
+}
+
+// Nothing predicts a step before the run's first push.
+std::map<WorkerId, Time> StepDeadlines::deadlines() const {
   const Duration longest = longest_prediction();
   if (longest == Duration{}) return {};
-  std::vector<WorkerId> found;
+  std::map<WorkerId, Time> found;
   for (const auto& [id, worker] : workers_) {
-    if (worker.released && now - *worker.released > timeout(worker, longest)) found.push_back(id);
+    if (worker.released) found[id] = *worker.released + timeout(worker, longest);
   }
   return found;
 }

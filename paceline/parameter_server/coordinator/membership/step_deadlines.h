@@ -17,7 +17,7 @@ namespace paceline::core::ps {
 // Predicts each worker's step, from the release to the push, and finds the steps that are overdue.
 //
 //   prediction = the worker's last step, or the median of its recent steps if that is longer
-//   timeout    = 4 * prediction + 100 ms
+//   timeout    = 4 * prediction + 50 ms
 //
 // The prediction for a worker's first step is four times the longest one of the other workers.
 //
@@ -36,7 +36,8 @@ class StepDeadlines {
   // Call it several times a second. A longer pause means that this process was frozen, and does not
   // count against any step.
   void tick(Time now);
-  std::vector<WorkerId> overdue(Time now) const;  // Sorted by id.
+  std::vector<WorkerId> overdue(Time now) const;   // Sorted by id.
+  std::optional<Time> next_after(Time now) const;  // Time at which the next step is overdue.
 
  private:
   struct Worker {
@@ -47,6 +48,7 @@ class StepDeadlines {
     Duration missed{};             // Last timeout that it has missed since its last push.
   };
 
+  std::map<WorkerId, Time> deadlines() const;
   Duration longest_prediction() const;
   Duration timeout(const Worker& worker, Duration longest) const;
 
