@@ -1,15 +1,15 @@
 """Times one job on one machine, under DDP and under Paceline, on several emulated clusters.
 
-    python bench/fleet                         discards the saved results, and measures three rounds
-    python bench/fleet --resume                measures only the runs that are missing or have failed
-    python bench/fleet --resume --rounds 1     stops when each cell has one run
-    python bench/fleet --only fault            measures the cells of one row again, and keeps the others
-    python bench/fleet --resume --rounds 0     only writes the table and the chart
-    python bench/fleet --only two --steps 20   makes a short trial, and saves nothing
+    python bench/fleet                          discards the saved results, and runs each cell once
+    python bench/fleet --resume                 makes only the runs that are missing or have failed
+    python bench/fleet --resume --rounds 3      adds runs until each cell has three
+    python bench/fleet --only fault             measures one row again, except for cells that other rows share
+    python bench/fleet --publish                only writes the tables and the chart
+    python bench/fleet --only link --steps 20   makes a short trial, and saves nothing
 
 The hosts are network namespaces, so this needs root. It also needs two idle cores.
 Each run updates bench/fleet/results.json, and its logs stay in build/fleet. At the end, or after Ctrl+C, the script
-writes the README's chart and the table of docs/explanation/speedup.md.
+writes the chart and the tables of README.md and docs/explanation/speedup.md.
 """
 
 import argparse
@@ -21,27 +21,52 @@ import sys
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import overview
 from measure import measure
-from rows import ROUNDS, ROWS, Cell, cells_of
+from results import Results
+from rows import ROWS, Cell, cells_of
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=ROWS, metavar="ROW", help="any of: %(choices)s")
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="runs of each cell (default: %(default)s)")
-    parser.add_argument("--resume", action="store_true", help="keep the saved runs")
-    parser.add_argument("--steps", type=int, help="steps of a trial, which runs each cell once")
+    parser.add_argument("--rounds", type=int, default=1, help="runs of each cell (default: %(default)s)")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--resume", action="store_true", help="keep the saved runs")
+    mode.add_argument("--publish", action="store_true", help="measure nothing")
+    mode.add_argument("--steps", type=int, help="steps of a trial, which runs each cell once")
     return parser.parse_args()
 
 
-def measure_rounds(cells: list[Cell], rounds: int, results: overview.Results) -> None:
+def results_to_keep(args: argparse.Namespace) -> Results:
+    if args.resume:
+        return Results.load()
+    if not args.only:
+        return Results({})
+    other_cells = cells_of([row for name, row in ROWS.items() if name not in args.only])
+    results = Results.load()
+    for cell in cells_of([ROWS[name] for name in args.only]):
+        if cell not in other_cells:
+            results.runs.pop(cell.key, None)
+    return results
+
+
+def measure_rounds(cells: list[Cell], rounds: int, results: Results) -> None:
+    tried = set()
+
+    def record(cell: Cell) -> None:
+        tried.add(cell)
+        entry = measure(cell)
+        print(json.dumps(entry), flush=True)
+        results.runs.setdefault(cell.key, []).append(entry)
+        results.save()
+
     for number in range(1, rounds + 1):
         # Every second round goes backwards, so that a drift in the machine's speed favours no cell.
         for cell in cells if number % 2 else reversed(cells):
-            if len(overview.completed(results, cell)) < number:
-                entry = measure(cell, cell.steps)
-                print(f"round {number}: {json.dumps(entry)}", flush=True)
-                results.setdefault(cell.key, []).append(entry)
-                overview.save(results)
+            if results.completed(cell) < number:
+                record(cell)
+            # A higher loss than that of one machine needs shorter runs of one machine for comparison.
+            while (reference := results.missing_for(cell)) and reference not in tried:
+                record(reference)
 
 
 def main() -> None:
@@ -49,17 +74,18 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # The hosts must end too.
     cells = cells_of([ROWS[name] for name in args.only or ROWS])
     if args.steps:
-        for cell in cells:
-            print(json.dumps(measure(cell, args.steps)), flush=True)
+        for cell in dict.fromkeys(cell._replace(steps=args.steps) for cell in cells):
+            print(json.dumps(measure(cell)), flush=True)
         return
-    results = overview.load()
-    if not args.resume and args.rounds:
-        for cell in cells:
-            results.pop(cell.key, None)
     try:
-        measure_rounds(cells, args.rounds, results)
+        if not args.publish:
+            measure_rounds(cells, args.rounds, results_to_keep(args))
     finally:
-        print(overview.publish(overview.load()))
+        results = Results.load()
+        overview.publish(results)
+        print(overview.tables(results))
+    if not args.publish and any(map(results.missing_for, cells)):
+        sys.exit("Some runs failed. Their logs are in build/fleet, and --resume repeats them.")
 
 
 if __name__ == "__main__":

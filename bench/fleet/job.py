@@ -13,12 +13,13 @@ import time
 from pydoc_data.topics import topics
 
 import torch
+from device import PacedDevice
+from rows import BATCH, Cell
 from torch import distributed, nn
-from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
+from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
 from torch.utils.data import DataLoader, TensorDataset
 
-BATCH = 24  # DDP can divide it among 2, 3 or 4 hosts.
-CONTEXT, WIDTH, LAYERS, VOCABULARY = 64, 128, 4, 128
+LAYERS, VOCABULARY = 4, 128
 HELD_OUT = 96
 CHECKPOINT_STEPS = 10  # Steps between two checkpoints under torchrun.
 TORCHRUN_TIMEOUT = datetime.timedelta(seconds=10)  # Twice the stall. Gloo's default is 30 minutes.
@@ -26,18 +27,18 @@ M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4  # From malloc.h.
 
 
 class Transformer(nn.Module):
-    def __init__(self) -> None:
+    def __init__(self, width: int, context: int) -> None:
         super().__init__()
-        self.tokens = nn.Embedding(VOCABULARY, WIDTH)
-        self.positions = nn.Parameter(torch.zeros(CONTEXT, WIDTH))
+        self.tokens = nn.Embedding(VOCABULARY, width)
+        self.positions = nn.Parameter(torch.zeros(context, width))
         self.layers = nn.ModuleList(
-            nn.TransformerEncoderLayer(WIDTH, 4, 4 * WIDTH, dropout=0, batch_first=True, norm_first=True)
+            nn.TransformerEncoderLayer(width, 4, 4 * width, dropout=0, batch_first=True, norm_first=True)
             for _ in range(LAYERS)
         )
-        self.head = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, VOCABULARY))
+        self.head = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, VOCABULARY))
 
     def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        mask = nn.Transformer.generate_square_subsequent_mask(CONTEXT)
+        mask = nn.Transformer.generate_square_subsequent_mask(tokens.shape[1])
         hidden = self.tokens(tokens) + self.positions
         for layer in self.layers:
             hidden = layer(hidden, mask, is_causal=True)
@@ -48,11 +49,11 @@ def loss_of(model: nn.Module, text: torch.Tensor) -> torch.Tensor:
     return nn.functional.cross_entropy(model(text[:, :-1]).flatten(0, 1), text[:, 1:].flatten())
 
 
-def load_texts() -> torch.Tensor:
+def load_texts(context: int) -> torch.Tensor:
     """Returns shuffled pieces of the manual. Repeated paragraphs are removed, so that held-out text is unseen."""
     paragraphs = (" ".join(paragraph.split()) for topic in topics.values() for paragraph in topic.split("\n\n"))
     manual = " ".join(dict.fromkeys(paragraphs)).encode("ascii", "replace")
-    texts = torch.tensor(list(manual)).unfold(0, CONTEXT + 1, CONTEXT + 1)
+    texts = torch.tensor(list(manual)).unfold(0, context + 1, context + 1)
     return texts[torch.randperm(len(texts))]
 
 
@@ -64,75 +65,86 @@ def wait_for_start(args: argparse.Namespace) -> float:
     return float((args.folder / "start").read_text())
 
 
-def slow_down(folder: pathlib.Path, slowdown: float) -> None:
-    if error := ctypes.CDLL(str(folder / "throttle.so")).throttle(ctypes.c_double(slowdown)):
-        raise OSError(error, "cannot slow down the host")
+def part_of(texts: torch.Tensor, shares: list[int], rank: int) -> DataLoader:
+    """Returns a loader of one rank's share of each global batch."""
+    part = texts.unflatten(0, (-1, BATCH)).split(shares, dim=1)[rank]
+    return DataLoader(TensorDataset(part.flatten(0, 1)), shares[rank])
+
+
+def with_ddp(model: nn.Module, power_sgd_rank: int | None) -> nn.Module:
+    if not power_sgd_rank:
+        return nn.parallel.DistributedDataParallel(model)
+    # The hook starts collectives in Gloo's threads. With several buckets, their order could differ between the hosts.
+    model = nn.parallel.DistributedDataParallel(model, bucket_cap_mb=1000)
+    model.register_comm_hook(PowerSGDState(None, power_sgd_rank, start_powerSGD_iter=2), powerSGD_hook)
+    return model
 
 
 def parse_arguments() -> argparse.Namespace:
     """The settings of a host come from the environment, because all hosts of Paceline run the same command."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("tool")
-    parser.add_argument("steps", type=int)
-    parser.add_argument("--fp16", action="store_true", help="DDP sends 16-bit gradients")
+    parser.add_argument("--shares", type=int, nargs="+", help="each rank's samples of a batch (default: equal shares)")
+    parser.add_argument("--power-sgd-rank", type=int, help="DDP compresses its gradients to this rank")
     host = argparse.Namespace(
         folder=pathlib.Path(os.environ["BENCH_FOLDER"]),
         host=int(os.environ["BENCH_HOST"]),
-        slowdown=float(os.environ["BENCH_SLOWDOWN"]),
+        cell=Cell(**json.loads(os.environ["BENCH_CELL"])),
     )
     return parser.parse_args(namespace=host)
 
 
 def main() -> None:
     args = parse_arguments()
+    cell = args.cell
     # The allocator keeps freed memory, as that of a GPU does. Fresh pages make timings noisy.
     ctypes.CDLL(None).mallopt(M_TRIM_THRESHOLD, 2**31 - 1)
     ctypes.CDLL(None).mallopt(M_MMAP_MAX, 0)
     torch.manual_seed(1)
-    texts = load_texts()
-    held_out, training = texts[:HELD_OUT], texts[HELD_OUT:][: args.steps * BATCH]
-    model = network = Transformer()
+    texts = load_texts(cell.context)
+    held_out, training = texts[:HELD_OUT], texts[HELD_OUT:][: cell.steps * BATCH]
+    model = network = Transformer(cell.width, cell.context)
     optimizer = torch.optim.AdamW(model.parameters())
-    scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, 3e-3, args.steps, pct_start=0.1, cycle_momentum=False)
+    lr = 3e-3 * 128 / cell.width  # At the small model's learning rate, the wide one hardly learns.
+    scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, lr, cell.steps, pct_start=0.1, cycle_momentum=False)
 
     saved = {"model": network, "optimizer": optimizer, "scheduler": scheduler}
     checkpoint = args.folder / "checkpoint.pt"
-    uses_ddp = args.tool in ("ddp", "torchrun")
+    uses_ddp = cell.tool in ("ddp", "torchrun")
     rank, world_size = 0, 1
     if uses_ddp:
-        distributed.init_process_group("gloo", timeout=TORCHRUN_TIMEOUT if args.tool == "torchrun" else None)
+        distributed.init_process_group("gloo", timeout=TORCHRUN_TIMEOUT if cell.tool == "torchrun" else None)
         rank, world_size = distributed.get_rank(), distributed.get_world_size()
     if checkpoint.exists():
         for name, state in torch.load(checkpoint).items():
             saved[name].load_state_dict(state)
     first_step = scheduler.last_epoch
-    loader = DataLoader(TensorDataset(training[first_step * BATCH :][rank::world_size]), BATCH // world_size)
-    if args.tool == "paceline run":
+    shares = args.shares or [BATCH // world_size] * world_size
+    loader = part_of(training[first_step * BATCH :], shares, rank)
+    weight = shares[rank] * world_size / BATCH  # DDP's mean gives each rank the same weight, whatever its share.
+    if cell.tool == "paceline run":
         import paceline
 
     start = wait_for_start(args)
-    slow_down(args.folder, args.slowdown)
+    if cell.batch_ms:
+        PacedDevice(cell, args.host, start).attach(network.layers)
     if uses_ddp:
-        model = nn.parallel.DistributedDataParallel(model)
-        if args.fp16:
-            model.register_comm_hook(None, fp16_compress_hook)
-    elif args.tool == "paceline run":
+        model = with_ddp(model, args.power_sgd_rank)
+    elif cell.tool == "paceline run":
         model, optimizer, loader = paceline.prepare(model, optimizer, loader)
     for (text,) in loader:
         optimizer.zero_grad()
-        loss_of(model, text).backward()
+        (loss_of(model, text) * weight).backward()
         optimizer.step()
         scheduler.step()
-        if args.tool == "torchrun" and rank == 0 and scheduler.last_epoch % CHECKPOINT_STEPS == 0:
+        if cell.tool == "torchrun" and rank == 0 and scheduler.last_epoch % CHECKPOINT_STEPS == 0:
             torch.save({name: part.state_dict() for name, part in saved.items()}, checkpoint.with_suffix(".new"))
             checkpoint.with_suffix(".new").replace(checkpoint)
     seconds = time.monotonic() - start
-    slow_down(args.folder, 1)
 
     if args.host == 0:
         with torch.no_grad():
             result = {"seconds": seconds, "loss": loss_of(network, held_out).item()}
-        if args.tool == "torchrun":
+        if cell.tool == "torchrun":
             result |= {"resumed_at_step": first_step, "hosts_at_end": world_size}
         (args.folder / "result.json").write_text(json.dumps(result))
     if uses_ddp:

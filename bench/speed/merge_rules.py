@@ -22,6 +22,7 @@ import sys
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
 import live
+from equal_loss import equivalent_steps
 import tasks
 import torch
 from torch import Tensor
@@ -120,7 +121,7 @@ def speedup(task: tasks.Task, setting: Setting, seed: int) -> float:
     code = [inspect.getsource(function) for function in (parts_of, compress, flatten, train, sparse.encode)]
     key = hashlib.sha256(repr((code, setting)).encode()).hexdigest()[:16]
     loss = tasks.cached(f"{task.name}-merge-{key}-{seed}", lambda: train(task, setting, seed))
-    steps = tasks.equivalent_steps(loss, setting.steps, lambda budget: task.loss_alone(seed, budget))
+    steps = equivalent_steps(loss, setting.steps, lambda budget: task.loss_alone(seed, budget))
     return steps / setting.steps * sum(setting.speeds) / max(setting.speeds)
 
 

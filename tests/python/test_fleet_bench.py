@@ -1,9 +1,13 @@
 """The parts of `make bench` that could publish a wrong result silently."""
 
 import importlib
+import itertools
 import json
+import runpy
+import types
 
 import pytest
+import torch
 from conftest import ROOT
 
 
@@ -14,34 +18,83 @@ def load(monkeypatch):
     return importlib.import_module
 
 
-def test_the_table_shows_the_median_the_range_and_missing_runs(load):
-    overview, row = load("overview"), load("rows").ROWS["equal"]
-    results = {
-        row.ways["one machine"].key: [{"seconds": seconds, "loss": 2} for seconds in (30, 20, 21)],
-        row.ways["Paceline"].key: [{"seconds": 14, "loss": 2.5}, {"error": "timeout"}],
-    }
+def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
+    overview, row = load("overview"), load("rows").ROWS["real"]
+    ddp, lockstep, elastic = row.methods.values()
+    results = load("results").Results(
+        {
+            row.alone.key: [{"seconds": seconds, "loss": 2} for seconds in (30, 20, 21)],
+            row.alone.reference(90).key: [{"seconds": 1, "loss": 2.5}],
+            ddp.key: [{"seconds": 12, "loss": 1.5}],
+            lockstep.key: [{"error": "timeout"}],
+            elastic.key: [{"seconds": 10.5, "loss": 2.5}],
+        }
+    )
     assert overview.table(row, results).splitlines()[2:] == [
-        "| one machine | 21.0 (20.0 to 30.0) | 1.00x | 2.000 | 3 |",
-        "| DDP, all hosts | not measured |  |  | only 0 of 3 |",
-        '| DDP, best subset | see "DDP, all hosts" |  |  |  |',
-        "| Paceline | 14.0 | 1.50x | 2.500 | only 1 of 3, and 1 failed |",
+        "| one machine | 21.0 (20.0 to 30.0) | 2.000 | 100% | 1.00x | 3 |",
+        "| DDP | 12.0 | 1.500 | 100% | 1.75x | 1 |",
+        "| lockstep (default) |  |  |  | failed | 0, and 1 failed |",
+        "| ElasticBSP | 10.5 | 2.500 | 75% | 1.50x | 1 |",
     ]
+    assert overview.summary_line(row, results)[1:] == [f"`{elastic.command}`", "1.50x, **slower than DDP**", "1.75x"]
 
 
-@pytest.mark.parametrize("name", ["two", "four", "equal"])
-def test_no_subset_of_the_hosts_computes_faster_than_the_best_subset(load, name):
-    def speed(slowdowns):
-        return len(slowdowns) / max(slowdowns)
+def test_a_failed_run_loses_no_other_and_a_resume_repeats_only_that_run(load, monkeypatch, tmp_path):
+    row, saved = load("rows").ROWS["real"], load("results")
+    ddp, lockstep, elastic = row.methods.values()
+    measured = []
 
-    ways = load("rows").ROWS[name].ways
-    hosts = sorted(ways["Paceline"].slowdowns)
-    assert speed(ways["DDP, best subset"].slowdowns) == max(speed(hosts[: last + 1]) for last in range(len(hosts)))
+    def measure(cell):
+        measured.append(cell)
+        return (
+            {"error": "timeout"} if cell == ddp else {"seconds": 1, "loss": 2 if cell == elastic else 120 / cell.steps}
+        )
+
+    monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
+    monkeypatch.setattr(load("measure"), "measure", measure)
+    measure_rounds = runpy.run_path(str(ROOT / "bench/fleet/__main__.py"))["measure_rounds"]
+    cells = [row.alone, ddp, lockstep, elastic]
+    measure_rounds(cells, 1, saved.Results({}))
+    measure_rounds(cells, 1, saved.Results.load())
+    assert measured == [*cells, elastic.reference(90), elastic.reference(60), ddp]
+    assert saved.Results.load().speedup(elastic) == 0.5
 
 
-def test_the_page_shows_the_saved_results(load):
-    overview = load("overview")
-    expected = overview.tables(overview.load())
-    assert expected in (ROOT / overview.PAGE).read_text(), "run bench/fleet --resume --rounds 0"
+def test_a_pass_takes_the_time_of_its_device(load, monkeypatch):
+    waits = []
+    monkeypatch.setattr(
+        load("device"), "time", types.SimpleNamespace(monotonic=lambda: sum(waits), sleep=waits.append)
+    )
+    layers = torch.nn.Sequential(torch.nn.Linear(1, 1), torch.nn.Linear(1, 1))
+    load("device").PacedDevice(load("rows").Cell(slowdowns=(1, 2), fixed_cost=0.4), 1, 0).attach(layers)
+    waits.append(5)  # An idle device saves no time for later.
+    loss = layers(torch.ones(12, 1, requires_grad=True)).sum()
+    waits.append(5)
+    loss.backward()
+    assert sum(waits) == pytest.approx(10 + 2 * 0.3 * (0.4 + 0.6 / 2))
+
+
+@pytest.mark.parametrize("name", ["four", "fixed", "large"])
+def test_no_shares_are_faster_than_the_hand_tuned_ones(load, name):
+    cell, batch = load("rows").ROWS[name].methods["DDP, hand-tuned shares"], load("rows").BATCH
+    devices = [load("device").PacedDevice(cell, host, 0) for host in range(len(cell.slowdowns))]
+    seconds = {
+        shares: max(device.seconds_for(share) for device, share in zip(devices, shares))
+        for shares in itertools.product(range(1, batch), repeat=len(devices))
+        if sum(shares) == batch
+    }
+    assert seconds[tuple(map(int, cell.options.split()[1:]))] == pytest.approx(min(seconds.values()))
+
+
+def test_every_cell_has_run(load):
+    rows, runs = load("rows"), load("results").Results.load().runs
+    missing = [cell.key for cell in rows.cells_of(list(rows.ROWS.values())) if cell.key not in runs]
+    assert not missing, "run bench/fleet --resume"
+
+
+def test_the_pages_show_the_saved_results(load):
+    for page, marker, text in load("overview").sections(load("results").Results.load()):
+        assert f"<!-- {marker} -->\n{text}\n<!-- end -->" in (ROOT / page).read_text(), "run bench/fleet --publish"
 
 
 def test_the_page_on_scaling_shows_the_saved_results(load):
