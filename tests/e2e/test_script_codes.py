@@ -37,15 +37,8 @@ if paceline.is_main():
 """
 
 
-@pytest.mark.parametrize(
-    "code",
-    [
-        pytest.param("frc:s=1", marks=pytest.mark.full),
-        "ye_abbe:s=1,d=3",
-        pytest.param("lowrank(grouped:s=1,d=2)", marks=pytest.mark.full),
-    ],
-)
-def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path, code):
+def test_four_workers_reach_the_weights_of_one_process_although_one_is_killed(tmp_path):
+    code = "ye_abbe:s=1,d=3"  # The tests below cover the other codes.
     printed, summary, weights = run(
         tmp_path, SCRIPT, "-n", 4, "--code", code, "--set", "cluster.restarts=0", engine=()
     )
