@@ -81,10 +81,11 @@ test:
 		build/$(PRESET)/Testing/Temporary/LastTest.log
 
 # The differential test runs by itself, because on a busy machine its workers would not share their steps.
+MARKERS = full
 test-full: PRESET = release
 test-full: test
 	@tools/setup full
-	@$(PYTEST) -m full --ignore tests/differential
+	@$(PYTEST) -m "$(MARKERS)" --ignore tests/differential
 	@.venv/bin/python -m pytest -q tests/differential
 
 lint:

@@ -7,6 +7,7 @@ cannot end before it has acted: the run is ENDLESS or HELD.
 import collections
 import contextlib
 import fcntl
+import gc
 import gzip
 import hashlib
 import importlib.metadata
@@ -31,10 +32,12 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 BIN = pathlib.Path(os.environ.get("BUILD_BIN", ROOT / "build/release/bin")).resolve()
 BUILD = BIN.parent
 PACELINE = BIN / "paceline"
+QUICK_START = ROOT / "tests/e2e/quick_start"
 FASHION = pathlib.Path("/usr/share/datasets/fashion-mnist")
 DEADLINE = float(os.environ.get("DEADLINE", 180))  # seconds; machines that test are busy
 
 sys.path.insert(0, str(BUILD / "python"))
+sys.path.append(str(QUICK_START))
 os.environ["BUILD_BIN"] = str(BIN)
 # tools/setup installs no bytecode. If Python could not keep it, each worker would compile its imports again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -79,12 +82,30 @@ def plain_advice():
         advice.caller = "script"
 
 
+def pytest_configure(config):
+    """Starts the warm Pythons. The processes of pytest-xdist inherit their address."""
+    import warm_python
+
+    if not hasattr(config, "workerinput") and not os.environ.get("COLD"):
+        stack = contextlib.ExitStack()
+        config.add_cleanup(stack.close)
+        variables = stack.enter_context(warm_python.servers(os.environ))
+        for environment in (os.environ, ENVIRONMENT):
+            environment.update(variables)
+
+
 @pytest.fixture(autouse=True)
 def scripts(request, monkeypatch):
-    """Lets the scripts of tests/e2e start quickly, except the examples. Ends the runs that a failed test leaves."""
-    if request.path.parent.name == "e2e" and request.path.name != "test_examples.py":
-        for environment in (os.environ, ENVIRONMENT):
-            monkeypatch.setitem(environment, "PYTHONPATH", str(ROOT / "tests/e2e/quick_start"))
+    """Lets the scripts of live tests start quickly. Ends the runs that a failed test leaves.
+
+    A cold test in tests/full gets no shortcut at all.
+    """
+    folder, is_cold = request.path.parent.name, request.node.get_closest_marker("cold")
+    for environment in (os.environ, ENVIRONMENT):
+        if folder == "e2e" or (folder == "full" and not is_cold):
+            monkeypatch.setitem(environment, "PYTHONPATH", str(QUICK_START))
+        if is_cold:
+            monkeypatch.delitem(environment, "WARM_PYTHON_FOLDER", raising=False)
     yield
     while _started:
         _started.pop().kill()
@@ -436,9 +457,23 @@ def hosts(request):
         yield made
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """The imported libraries live until the end, so the garbage collector need not scan them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.hookimpl(tryfirst=True)  # The option -m must see the new marks.
 def pytest_collection_modifyitems(config, items):
     mark_repetitions_as_full(items)
+    for item in items:
+        if item.get_closest_marker("nightly"):
+            item.add_marker("full")
     deselect_forbidden_hosts(config, items)
 
 

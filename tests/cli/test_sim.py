@@ -447,7 +447,7 @@ def test_a_stall_counts_until_the_run_is_cut(paceline, tmp_path):
     assert [policy["batches_per_second"] for policy in told["policies"]] == pytest.approx([0.4, 3.1], rel=0.02)
 
 
-@pytest.mark.full
+@pytest.mark.nightly
 def test_preemptions_go_on_or_the_run_is_refused(paceline, tmp_path):
     """The second worker is away half of the time, two thousand times."""
     workers = [{"step": 1000}, {"step": 10, "preempted": {"every": 100, "lasts": 100}}]

@@ -39,14 +39,14 @@ def parse_arguments():
     return parser.parse_args()
 
 
-def passes(case, arguments, pythons):
+def passes(case, arguments, warm):
     from differential import oracle  # It imports PyTorch, which --print does not need.
 
     folder = arguments.folder.resolve() / f"seed-{case.seed}"
     shutil.rmtree(folder, ignore_errors=True)
-    python = sys.executable if arguments.cold else pythons.program_for(case)
-    alone = runner.run_alone(case, folder / "alone", python)
-    shared = runner.run_shared(case, folder / "shared", python, arguments.step_seconds, arguments.force_sharing)
+    variables = {} if arguments.cold else warm
+    alone = runner.run_alone(case, folder / "alone", variables)
+    shared = runner.run_shared(case, folder / "shared", variables, arguments.step_seconds, arguments.force_sharing)
     problems = oracle.errors(case, alone, shared) or oracle.shortfalls(case, shared)
     lines = [f"{'FAILED' if problems else 'passed'} {case}"]
     if shared.summary:
@@ -66,8 +66,8 @@ def main():
             print(f"# {case}\n{case.script()}")
     if arguments.print:
         return 0
-    with runner.WarmPythons() as pythons, concurrent.futures.ThreadPoolExecutor(arguments.jobs) as pool:
-        passed = sum(pool.map(lambda case: passes(case, arguments, pythons), chosen))
+    with runner.warm_pythons() as warm, concurrent.futures.ThreadPoolExecutor(arguments.jobs) as pool:
+        passed = sum(pool.map(lambda case: passes(case, arguments, warm), chosen))
     print(f"{passed} of {len(chosen)} cases passed. Their scripts and outputs are in {arguments.folder}")
     return int(passed < len(chosen))
 

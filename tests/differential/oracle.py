@@ -12,7 +12,7 @@ from differential.cases import EPOCH_STEPS
 
 _MIN_SHARED_STEPS = 3
 _TOLERANCE = 2e-5  # Absolute and relative. One lost sample moves a weight by about 1e-3.
-_ADDED_VARIABLES = re.compile(r"PACELINE_PYTHON|PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_MODE")
+_ADDED_VARIABLES = re.compile(r"PYTHONHASHSEED|PYTHONUNBUFFERED|WANDB_MODE")
 # These files and entries describe a process, and not the training. Lightning counts some calls, and never reads those
 # counts.
 _PROCESS_FILES = {"rng_state.pth", "random_states_0.pkl", "training_args.bin"}
@@ -81,7 +81,8 @@ def _check_environment(alone, shared):
     names = set()
     for update in shared.updates:
         found = {"PWD": str(shared.folder)} | update["environment"]
-        found["PYTHONPATH"] = found["PYTHONPATH"].rpartition(":")[2]  # The run puts its own folders first.
+        if found["PYTHONPATH"].endswith(":" + expected["PYTHONPATH"]):  # The run puts its own folders first.
+            found["PYTHONPATH"] = expected["PYTHONPATH"]
         names |= {
             name
             for name, _ in expected.items() ^ found.items()

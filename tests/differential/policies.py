@@ -5,6 +5,7 @@ Their workers call no optimizer, so these cases compare counts and the final sta
 
 import dataclasses
 import json
+import sys
 
 from conftest import PACELINE
 
@@ -43,13 +44,16 @@ class PolicyCase:
         )
 
 
-def run_alone(case, folder, python):
+def run_alone(case, folder, variables):
     runner.write_script(case.script(), folder)
-    codes = [runner.execute([python, "train.py"], folder, {}) for _ in range(2 if case.loop == "accelerate" else 1)]
+    codes = [
+        runner.execute([sys.executable, "train.py"], folder, variables)
+        for _ in range(2 if case.loop == "accelerate" else 1)
+    ]
     return runner.Outcome.read(folder, codes)
 
 
-def run_shared(case, folder, python):
+def run_shared(case, folder, variables):
     runner.write_script(case.script(), folder)
     options = ["--sync", case.policy, "--set", f"sync.split_batches={'on' if case.is_exact else 'off'}"]
     commands = {"declared": [options, ["--resume", "latest"]], "accelerate": [options, options], "counted": [options]}[
@@ -59,9 +63,7 @@ def run_shared(case, folder, python):
     for number, words in enumerate(commands):
         stops = case.loop == "declared" and number == 0
         (folder / "day.json").write_text(json.dumps({"command": number, "stop_step": _STOP_STEP if stops else None}))
-        codes.append(
-            runner.execute([PACELINE, "run", "-np", "2", *words, "train.py"], folder, {"PACELINE_PYTHON": str(python)})
-        )
+        codes.append(runner.execute([PACELINE, "run", "-np", "2", *words, "train.py"], folder, variables))
     return runner.Outcome.read(folder, codes)
 
 

@@ -5,23 +5,19 @@ import dataclasses
 import json
 import os
 import pathlib
-import shlex
 import shutil
-import socket
 import subprocess
 import sys
-import tempfile
-import threading
 
-from conftest import BUILD, DEADLINE, FORCE_SHARING, PACELINE
+from conftest import BUILD, DEADLINE, FORCE_SHARING, PACELINE, QUICK_START
 
 from differential.cases import SLOWNESS, STEP_SAMPLES
 
 _HERE = pathlib.Path(__file__).parent
-_FRAMEWORKS = {"accelerate": "accelerate", "trainer": "transformers.trainer", "lightning": "lightning"}
 _ENVIRONMENT = {
     **{name: os.environ[name] for name in ("PATH", "HOME", "TMPDIR", "LD_LIBRARY_PATH") if name in os.environ},
     "PYTHONPATH": str(BUILD / "python"),
+    "PACELINE_PYTHON": sys.executable,
     "OMP_NUM_THREADS": "1",
     "OUTPUT_FOLDER": "out",
     # These variables of a user look like those of launchers.
@@ -35,36 +31,13 @@ _TORCHRUN = {
 }
 
 
-class WarmPythons(contextlib.ExitStack):
-    """Starts one server of `warm_python.py` for each framework, when a case first needs it."""
+@contextlib.contextmanager
+def warm_pythons():
+    """Yields the variables with which a command forks its scripts from a warm Python."""
+    import warm_python
 
-    def __init__(self):
-        super().__init__()
-        self._folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self._lock = threading.Lock()
-
-    def program_for(self, case):
-        module = _FRAMEWORKS.get(case.loop, "torch")
-        program = self._folder / module
-        with self._lock:
-            if not program.exists():
-                self._start(module, program)
-        return program
-
-    def _start(self, module, program):
-        source, address = str(_HERE / "warm_python.py"), f"{program}.socket"
-        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
-            listener.bind(address)
-            listener.listen()
-            command = [sys.executable, source, "serve", str(listener.fileno()), "torch._dynamo", module]
-            self.enter_context(
-                subprocess.Popen(command, env=_ENVIRONMENT, stdin=subprocess.PIPE, pass_fds=[listener.fileno()])
-            )
-        client = shlex.join([sys.executable, "-IS", source, "call", address])
-        program.write_text(
-            f'#!/bin/sh\n[ "$1" = train.py ] && exec {client} "$@"\nexec {shlex.quote(sys.executable)} "$@"\n'
-        )
-        program.chmod(0o755)
+    with warm_python.servers(_ENVIRONMENT) as variables:
+        yield variables | {"PYTHONPATH": f"{QUICK_START}:{_ENVIRONMENT['PYTHONPATH']}"}
 
 
 @dataclasses.dataclass
@@ -91,13 +64,13 @@ class Outcome:
         return cls(folder, exit_codes, (folder / "output.txt").read_text(), updates, summary)
 
 
-def run_alone(case, folder, python):
+def run_alone(case, folder, variables):
     write_script(case.script(), folder)
-    code = execute([python, "train.py"], folder, _TORCHRUN if case.loop == "torchrun" else {})
+    code = execute([sys.executable, "train.py"], folder, variables | (_TORCHRUN if case.loop == "torchrun" else {}))
     return Outcome.read(folder, [code])
 
 
-def run_shared(case, folder, python, step_seconds, forces_sharing):
+def run_shared(case, folder, variables, step_seconds, forces_sharing):
     """A step sleeps for `step_seconds` on the fastest worker.
 
     With default settings, that makes sharing pay. With `forces_sharing`, all workers share each step however long it
@@ -117,7 +90,7 @@ def run_shared(case, folder, python, step_seconds, forces_sharing):
             (folder / "train.py").write_text(case.script())
             command += ["--resume", "latest"]
         _plan_day(case, fault, folder, step_seconds)
-        codes.append(execute([*command, "train.py"], folder, {"PACELINE_PYTHON": str(python)}))
+        codes.append(execute([*command, "train.py"], folder, variables))
     return Outcome.read(folder, codes)
 
 

@@ -68,30 +68,27 @@ POLICY_CASES = [
 ]
 
 
-def problems_of(case, folder, python):
+def problems_of(case, folder, variables):
     """Runs both sides of a case. Returns what is wrong, followed by the run's output and the script."""
     if isinstance(case, PolicyCase):
-        alone = policies.run_alone(case, folder / "alone", python)
-        shared = policies.run_shared(case, folder / "shared", python)
+        alone = policies.run_alone(case, folder / "alone", variables)
+        shared = policies.run_shared(case, folder / "shared", variables)
         problems = policies.errors(case, alone, shared)
     else:
-        alone = runner.run_alone(case, folder / "alone", python)
-        shared = runner.run_shared(case, folder / "shared", python, STEP_SECONDS, forces_sharing=True)
+        alone = runner.run_alone(case, folder / "alone", variables)
+        shared = runner.run_shared(case, folder / "shared", variables, STEP_SECONDS, forces_sharing=True)
         problems = oracle.errors(case, alone, shared) or oracle.shortfalls(case, shared)
     return "\n".join([str(case), *problems, shared.output, case.script()]) if problems else ""
 
 
 @pytest.fixture(scope="module")
 def futures(request, tmp_path_factory):
-    """Starts all selected cases, three at once. So it imports each framework only once."""
+    """Starts all selected cases, three at once."""
     selected = [
         item.callspec.params["case"] for item in request.session.items if request.fixturename in item.fixturenames
     ]
-    with runner.WarmPythons() as pythons, concurrent.futures.ThreadPoolExecutor(3) as pool:
-        yield {
-            case: pool.submit(problems_of, case, tmp_path_factory.mktemp("case"), pythons.program_for(case))
-            for case in selected
-        }
+    with runner.warm_pythons() as variables, concurrent.futures.ThreadPoolExecutor(3) as pool:
+        yield {case: pool.submit(problems_of, case, tmp_path_factory.mktemp("case"), variables) for case in selected}
 
 
 @pytest.mark.xdist_group("differential")

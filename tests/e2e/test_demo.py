@@ -39,7 +39,7 @@ def test_ctrl_c_ends_all_processes_of_the_demo(tmp_path):
     assert not processes_of(run)
 
 
-@pytest.mark.full
+@pytest.mark.nightly
 def test_the_pytorch_demo_prints_a_row_for_each_way(paceline):
     options = ["--data", "generated", "--images", 5120, "--step-floor-ms", 10]
     demo = paceline("demo", "--pytorch", *options, env={"PACELINE_PYTHON": sys.executable})

@@ -262,6 +262,7 @@ def test_many_tensors_need_few_operators_on_the_device(monkeypatch):
     )
 
 
+@pytest.mark.nightly
 def test_doctor_reports_on_the_device(paceline, tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(
         (ROOT / "tests/e2e/quick_start/sitecustomize.py").read_text() + "import sim_device"

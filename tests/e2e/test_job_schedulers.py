@@ -18,7 +18,7 @@ from conftest import BIN, DEADLINE, FORCE_SHARING, ROOT, start_script, wait_for
 from torch.distributed import TCPStore
 
 # Under a job scheduler the first process opens the default port, so these tests run one after the other.
-pytestmark = pytest.mark.xdist_group("default port")
+pytestmark = [pytest.mark.xdist_group("default port"), pytest.mark.cold]  # A scheduler tracks its descendants.
 
 SCRIPT = """
 import os, sys, torch, paceline
@@ -390,7 +390,7 @@ def test_the_token_avoids_the_store_of_torchrun(tmp_path, way):
     )
 
 
-@pytest.mark.full
+@pytest.mark.nightly
 def test_a_resumed_job_takes_the_newest_checkpoint_of_its_nodes_or_names_that_node(tmp_path):
     """The nodes share no folder. The first one is lost, and the second one trains on and saves."""
     store = TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)

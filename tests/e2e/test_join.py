@@ -154,7 +154,7 @@ def test_a_leader_that_nobody_can_reach_sums_up_the_whole_run(hosts, tmp_path):
     assert summary["steps"][0] > 0 and summary["ledger"]["before"] == 0
 
 
-@pytest.mark.full
+@pytest.mark.nightly
 def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
     hosts.slow(1, tmp_path, milliseconds=50, megabits=10)
     run = OpenRun(hosts, tmp_path, "--merge", script=SCRIPT, floor=20)

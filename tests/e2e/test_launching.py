@@ -56,7 +56,7 @@ def read_until(process, words):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("sync", ["--split-batches=on", "--sync=bsp"])
+@pytest.mark.parametrize("sync", [pytest.param("--split-batches=on", marks=pytest.mark.nightly), "--sync=bsp"])
 def test_a_machine_that_starts_first_waits_and_trains_a_module_from_the_first_step(tmp_path, sync):
     package = tmp_path / "project/package"
     package.mkdir(parents=True)
@@ -140,6 +140,7 @@ def test_what_cannot_start_is_refused(paceline, tmp_path, words, variables, sent
 
 
 @pytest.mark.full
+@pytest.mark.cold  # The agent looks for the script among its descendants.
 def test_python_below_a_shell_script_restarts_saves_and_resumes(tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     # The script uses small descriptors, `subprocess` closes all others, and the last command hides Python's exit code.

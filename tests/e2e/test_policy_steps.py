@@ -142,6 +142,7 @@ assert Trainer(model, arguments, train_dataset=rows).train().global_step == 12
 
 
 @pytest.mark.full
+@pytest.mark.cold
 def test_a_trainer_counts_the_tokens_and_clips_the_gradient_of_the_whole_batch(tmp_path):
     _, summary, weights = run(tmp_path, TRAINER, "-n", 2, engine=["--sync", "bsp"])
     assert error_of(weights, tmp_path) < 1e-4 and summary["differences"] == []

@@ -322,6 +322,7 @@ open("meeting", "w" if paceline.rank() else "r")  # The run ends with the first 
 
 
 @pytest.mark.full
+@pytest.mark.cold  # All forks have the same hash seed.
 def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
     """Else each would split its data in another way, and train on the samples that the first one tests with."""
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "2,5")
@@ -333,6 +334,7 @@ def test_workers_begin_alike_but_for_their_gpu(tmp_path, monkeypatch):
     assert draws == other_draws and len(draws) == 4
 
 
+@pytest.mark.cold
 def test_a_script_that_fails_ends_the_run(tmp_path):
     script = SCRIPT.replace("        model.eval()", "        assert not paceline.is_main(), 'a bug'")
     done, _ = run(tmp_path, workers=2, script=script, exit_code=4, options=FORCE_SHARING)
@@ -360,6 +362,7 @@ raise SystemExit(3)
 
 
 @pytest.mark.full
+@pytest.mark.cold  # The script registers its handler before any import.
 def test_a_script_has_its_time_after_the_training(tmp_path):
     done, _ = run(tmp_path, workers=2, script=AT_EXIT, exit_code=4, options=[])
     assert done.stdout == "uploaded\n"
@@ -409,6 +412,7 @@ def test_the_run_says_that_a_stop_has_cut_the_main_script_short(tmp_path, number
 
 
 @pytest.mark.full
+@pytest.mark.cold  # The agent names only its descendants.
 def test_the_run_waits_for_the_handler_and_names_what_a_second_ctrl_c_kills(tmp_path):
     (tmp_path / "train.py").write_text(
         INTERRUPTED.replace("1000", "10") + "    __import__('threading').Event().wait()"

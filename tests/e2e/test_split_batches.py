@@ -178,7 +178,7 @@ def test_a_batch_that_must_stay_whole_trains_alone_and_the_printed_command_works
     assert summary["policy"] == "elastic_bsp" and summary["workers"] == 2
 
 
-@pytest.mark.full
+@pytest.mark.nightly
 def test_doctor_trains_with_and_without_paceline(paceline):
     done = paceline("doctor", "--json", env={"PACELINE_PYTHON": sys.executable})
     assert done.code == 0, done

@@ -27,7 +27,7 @@ from paceline._launch.ssh.member import Ending, Member, Run
 from paceline._launch.ssh.settings import Settings
 from paceline._launch.ssh.workspace import Workspace
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.cold]
 
 ODD = """#it's "a" $HOME; *"""
 SCRIPT = """
@@ -193,7 +193,7 @@ def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_result
     }
 
 
-@pytest.mark.parametrize(("trust", "sleeps"), [("owner", False), ("all", True)])
+@pytest.mark.parametrize(("trust", "sleeps"), [("owner", False), pytest.param("all", True, marks=pytest.mark.nightly)])
 def test_a_first_machine_without_a_worker_gets_the_output_the_files_and_the_exit_code(
     project, tmp_path, capfd, trust, sleeps
 ):

@@ -55,6 +55,7 @@ torch.save(model.state_dict(), "model.pt")
 """
 
 
+@pytest.mark.cold
 def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(tmp_path):
     (script := tmp_path / "train.py").write_text(SCRIPT)
     (alone := tmp_path / "alone").mkdir()

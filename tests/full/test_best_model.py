@@ -6,7 +6,6 @@ The training pulls a slope to 3, and the validation wants 1. So the second epoch
 last. Each script causes its own fault, in the validation of the fourth epoch or in the step after it.
 """
 
-import gc
 import json
 import os
 import pathlib
@@ -131,11 +130,10 @@ def lightning():
 
 
 def start(folder, loop, fault, *options, command="run"):
-    from conftest import ROOT, start_script
+    from conftest import start_script
 
     folder.mkdir(exist_ok=True)
-    variables = {"PYTHONPATH": str(ROOT / "tests/e2e/quick_start")} if loop == "plain" else {}
-    process = start_script(__file__, loop, fault, options=options, cwd=folder, command=command, **variables)
+    process = start_script(__file__, loop, fault, options=options, cwd=folder, command=command)
     (folder / "pid").write_text(str(process.pid))
     return process
 
@@ -201,8 +199,6 @@ def test_another_machine_stops_at_the_right_step_and_names_the_lost_model(tmp_pa
 
 
 if __name__ == "__main__":
-    gc.disable()  # The script spends most of its time on imports.
     slope = globals()[sys.argv[1]]()
     if paceline.is_main():
         pathlib.Path("result").write_text(json.dumps([paceline.steps(), float(slope)]))
-    gc.freeze()

@@ -79,6 +79,7 @@ patches.Patch.replace = lambda *args: registered.append(args[-1]) or replace(*ar
 """
 
 
+@pytest.mark.cold
 def test_fabric_needs_no_line_and_prepare_takes_over(tmp_path):
     (tmp_path / "train.py").write_text(SPY + SCRIPT)
     done = run_script(

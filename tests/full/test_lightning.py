@@ -420,6 +420,7 @@ def test_a_newcomer_whose_first_epoch_ends_without_it_has_metrics_for_its_callba
     assert module.trainer.current_epoch == 2
 
 
+@pytest.mark.cold
 def test_two_unequal_workers_end_with_the_weights_of_one_lightning_trainer(tmp_path, monkeypatch):
     from conftest import FORCE_SHARING, run_script
 

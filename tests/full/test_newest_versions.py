@@ -12,7 +12,8 @@ from conftest import BUILD, ROOT
 from other_versions import LIGHTNING, TRANSFORMERS, check_weights, create_environment
 from paceline._base.versions import NEWEST_TORCH
 
-pytestmark = [pytest.mark.full, pytest.mark.xdist_group("newest_versions")]  # Two processes must not install at once.
+# Two processes must not install at once.
+pytestmark = [pytest.mark.nightly, pytest.mark.cold, pytest.mark.xdist_group("newest_versions")]
 
 PYTHON = "3.14"
 PINNED = [

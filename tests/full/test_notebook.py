@@ -7,7 +7,7 @@ import pytest
 from conftest import BUILD, ROOT
 from nbclient import NotebookClient
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.cold]
 
 
 def test_a_policy_of_ones_own_wins(monkeypatch):

@@ -9,7 +9,7 @@ from conftest import BUILD
 from other_versions import LIGHTNING, TRANSFORMERS, check_weights, create_environment
 from paceline._base.versions import SUPPORTED
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.nightly, pytest.mark.cold]
 
 
 @pytest.fixture

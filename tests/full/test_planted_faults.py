@@ -62,7 +62,14 @@ else:
 """
 
 FAULTS = {"term": "sliced_loss", "statistic": "sliced_loss", "rare_class": "sliced_loss", "value": "scripts_differ"}
-LOOPS = ["plain", "trainer"]
+
+
+def in_ci(chosen, values):
+    """Leaves the other values to the nightly run. Each case trains for at least six seconds."""
+    return [value if value in chosen else pytest.param(value, marks=pytest.mark.nightly) for value in values]
+
+
+LOOPS = in_ci(["plain"], ["plain", "trainer"])
 
 
 def run(folder, *words, floors="100", script=SCRIPT, options=NO_TAKEOVER):
@@ -83,7 +90,7 @@ def assert_weights_alone(folder, monkeypatch, *words):
 
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize(("start", "noise"), [("20", "none"), ("7", "dropout")])
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", in_ci(["term"], FAULTS))
 def test_a_later_fault_names_the_steps_in_doubt(tmp_path, fault, start, noise, loop):
     summary, _ = run(tmp_path, loop, fault, start, noise)
     # The loop ends before a whole batch confirms the difference.
@@ -152,8 +159,8 @@ def run_with_takeover(folder, stall, *words):
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-@pytest.mark.parametrize("stall", STALLS)
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("stall", in_ci(["lasting"], STALLS))
+@pytest.mark.parametrize("fault", in_ci(["term"], FAULTS))
 def test_a_takeover_hides_no_fault(tmp_path, fault, stall, loop):
     summary, kinds = run_with_takeover(tmp_path, stall, loop, fault, "20", "none")
     assert summary["verdict"] in ("unchecked", "different") and kinds & {"slicing", FAULTS[fault]}

@@ -18,7 +18,7 @@ import torch
 from conftest import BIN, DEADLINE, FORCE_SHARING, processes_of, start_script, wait_for
 from ray.cluster_utils import Cluster
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.cold]
 
 # It trains until the file `enough` exists, or for the given number of steps. Each worker counts its steps in a file.
 PROGRAM = """
@@ -67,6 +67,7 @@ def cluster(monkeypatch, tmp_path):
     cluster.shutdown()
 
 
+@pytest.mark.nightly
 def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp_path, monkeypatch):
     nodes = {
         str(node.all_processes["raylet"][0].process.pid): node
@@ -132,6 +133,7 @@ def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
     )
 
 
+@pytest.mark.nightly
 def test_a_tune_trial_stores_its_results_where_the_nodes_cannot_write(cluster, tmp_path, monkeypatch):
     from paceline.ray import Trainer
 

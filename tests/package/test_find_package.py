@@ -130,6 +130,7 @@ def test_the_algorithms_of_a_whole_installation_need_no_other_library(tmp_path):
         run("cmake", "-G", "Ninja", "-S", ROOT / "examples/own_model", "-B", tmp_path / "own", *options)
 
 
+@pytest.mark.nightly
 def test_the_algorithms_build_inside_another_project_and_install_from_there(tmp_path):
     (tmp_path / "CMakeLists.txt").write_text(PARENT)
     build = tmp_path / "parent"

@@ -7,7 +7,7 @@ import shutil
 import pytest
 import tutorial
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.nightly
 
 COPIED = ["CMakeLists.txt", "CMakePresets.json", "bench", "cmake", "examples", "paceline", "python"]
 COPIED += ["tests/fixtures", "tests/fuzz", "tests/sim", "tests/transcripts"]

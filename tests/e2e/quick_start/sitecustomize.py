@@ -1,11 +1,13 @@
 """Starts the scripts of live tests sooner. Python imports this file if its folder is in PYTHONPATH.
 
-A test's script trains for a moment, so most of its time goes to starting and ending PyTorch.
+A test's script trains for a moment, so most of its time goes to starting and ending PyTorch. If possible,
+`warm_python.py` forks the script. Otherwise this file shortens the import of PyTorch.
 """
 
 import gc
 import importlib
 import importlib.machinery
+import os
 import sys
 import types
 
@@ -47,4 +49,6 @@ class TorchLoader(importlib.machinery.SourceFileLoader):
         module._dynamo = sys.modules.setdefault("torch._dynamo", LazyCompiler("torch._dynamo"))
 
 
+if os.environ.get("WARM_PYTHON_FOLDER"):
+    importlib.import_module("warm_client").hand_over()
 sys.meta_path.insert(0, TorchLoader)
