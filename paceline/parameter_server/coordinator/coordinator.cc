@@ -426,6 +426,7 @@ void Coordinator::remove_silent() {
   const auto [workers, limit] = detector_.silent_workers(
       [&](std::span<const WorkerId> silent) { return training_ && training_->waits_for(silent); });
   for (const WorkerId worker : workers) {
+    if (training_ && training_->is_leaving(worker)) continue;  // Training will dismiss it.
     remove(worker, failure_of(worker_node(worker), FailureCause::Silence,
                               cat("was silent for ", seconds_text(limit))));
     out_.emit(Disconnect{worker_node(worker)});

@@ -380,7 +380,7 @@ void Training::take_over_from_late_workers() {
       options_.stream_unit == StreamUnit::Batches && std::ranges::binary_search(overdue, main) &&
       !std::ranges::binary_search(roster_.silent(out_.now(), kMissedHeartbeat), main);
   if (is_main_busy) return;
-  for (const WorkerId id : overdue) take_over(id);
+  for (const WorkerId id : overdue) is_leaving(id) ? dismiss(id) : take_over(id);
 }
 
 // The worker leaves only the policy. It keeps its incarnation, so it needs just one pull to return.

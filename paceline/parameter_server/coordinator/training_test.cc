@@ -61,6 +61,23 @@ TEST_F(TrainingTest, ALostWorkersBatchGoesToSomebodyElse) {
   EXPECT_EQ(sent<protocol::Decide>(held({{0}, 1, 1})).at(0).updates.at(0).lr, 0.1F) << "now alone";
 }
 
+TEST_F(TrainingTest, AWorkerThatHasSaidGoodbyeIsNeitherSilentNorLate) {
+  for (const char* policy : {"bsp", "dssp:0-0"}) {
+    make(policy);
+    start();
+    held({{0}, 1, 0});
+    say(worker_node({1}), protocol::Goodbye{true});
+    for (int tick = 0; tick < 16; ++tick) {
+      now_ += milliseconds(250);
+      say(worker_node({0}), protocol::Pong{});
+      step(TimerFired{TimerId::Tick});
+    }
+    EXPECT_EQ(stats().workers[1].state, WorkerStats::State::Out) << policy;
+    EXPECT_EQ(stats().workers[1].late.stalls, 0U) << policy;
+    EXPECT_THAT(stats().failures, IsEmpty()) << policy;
+  }
+}
+
 TEST_F(TrainingTest, ACompletePushCountsThoughItsWorkerDied) {
   make("bsp");
   start();
