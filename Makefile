@@ -16,7 +16,7 @@ compile_early = sh -ec '[ -f build/quick/build.ninja ] || cmake --preset demo --
 
 help:
 	@echo "make demo       compare the policies and a gradient code on four heterogeneous workers, without PyTorch: five minutes"
-	@echo "make build      build all programs with optimisation: build/release/bin/paceline"
+	@echo "make build      build all programs and libraries with optimisation: build/release/bin/paceline"
 	@echo "make reproduce  test the claims of both theses on Fashion-MNIST, and with DATA=FOLDER also on CIFAR-10; EPOCHS=N trains longer"
 	@echo "make bench      benchmark Paceline against DDP and one machine, for README.md; needs root; ARGS=--help lists the options"
 	@echo "make wheel      build a wheel in dist/, to install with pip on other machines"

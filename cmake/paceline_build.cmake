@@ -222,6 +222,9 @@ function(paceline_module name)
   list(TRANSFORM ARG_DEPS PREPEND paceline_)
   target_link_libraries(paceline_${name} PUBLIC paceline_options ${ARG_DEPS} ${ARG_LINK_PUBLIC} PRIVATE ${ARG_LINK})
   install(TARGETS paceline_${name} EXPORT PacelineTargets ARCHIVE DESTINATION ${CMAKE_INSTALL_LIBDIR} FILE_SET HEADERS)
+  if(PACELINE_RUNTIME)  # `cmake --install` also needs the libraries that no program links.
+    add_dependencies(programs paceline_${name})
+  endif()
 
   # ALL_OBJECTS lists the object files of all modules below this one, and then its own.
   set(objects "")
