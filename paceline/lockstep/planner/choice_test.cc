@@ -138,6 +138,18 @@ TEST_F(Choice, SlowCopiesFromADeviceCountAsExchange) {
   EXPECT_THAT(reason(), HasSubstr("alone, because an exchange takes 101 ms"));
 }
 
+TEST_F(Choice, AnIdenticalWorkerIsNotCalledSlow) {
+  add(1);  // It has made only whole steps, so its fixed cost is unknown.
+  add(1, 0.99);
+  workers[1].overheads[Traffic::Gradients] = 0.003;
+  EXPECT_THAT(reason(), HasSubstr("ms for 6% of a batch, and a whole step takes 160 ms"));
+  workers.clear();
+  add(80);
+  add(80);
+  workers[1].overheads[Traffic::Gradients] = 0.003;
+  EXPECT_THAT(reason(), HasSubstr("alone, because a step of 2.0 ms is too short to share"));
+}
+
 TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
   add(1);
   add(1, 0, 1000);

@@ -13,6 +13,8 @@ namespace {
 using protocol::Mode;
 
 constexpr double kAloneRound = 0.25;  // seconds
+// Seconds of a step below which Paceline's own overhead hides the speeds of the workers.
+constexpr double kShortStep = 0.01;
 constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
 constexpr double kCheapBits = 0.3;  // Fewer bits save hardly any time on a host.
 constexpr double kMaxBits = 2;
@@ -72,8 +74,8 @@ std::string sitting_out_text(const Estimator& estimator, const Plan& plan) {
   if (out.empty()) return "";
   const std::optional<Refusal> refusal = estimator.input.refusal;
   return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
-             out.size() == 1 ? " is" : " are", " idle, ",
-             refusal ? "because " + refusal_text(*refusal) : "being too slow or too far away");
+             out.size() == 1 ? " is" : " are", " idle, because ",
+             refusal ? refusal_text(*refusal) : "more workers would not save time");
 }
 
 std::string resizing_text(const Candidates& all) {
@@ -166,23 +168,39 @@ class AloneModel final : public CostModel {
   double step_seconds(const Plan& plan) const override { return compute(plan); }
 
   std::string explain(const Plan& plan) const override {
-    return cat("worker ", plan.shares.begin()->first, " trains alone, because ", obstacle());
+    const WorkerId trainer = plan.shares.begin()->first;
+    return cat("worker ", trainer, " trains alone, because ", obstacle(trainer));
   }
 
  private:
+  // Gives the times, and calls no worker slow. With a high fixed cost per step, an identical worker
+  // also needs long for a small part.
+  std::string small_part_text(WorkerId trainer) const {
+    const std::string whole = time_text(estimator_.alone);
+    constexpr const char* kFix = "; a larger batch (which changes the training)";
+    if (estimator_.alone < kShortStep)
+      return cat("a step of ", whole, " is too short to share", kFix, " would help");
+    const std::uint64_t part = std::max(input_.batch.min_part, units_ / 12);
+    double seconds = HUGE_VAL;
+    for (const Candidate& worker : estimator_.all) {
+      if (worker.id == trainer) continue;
+      const double overhead = estimator_.overhead(worker, Traffic::Gradients);
+      seconds = std::min(seconds, estimator_.time_of(worker).of(part) + overhead);
+    }
+    return cat("another worker would need ", time_text(seconds), " for ",
+               fixed(100 * real(part) / real(units_), 0), "% of a batch, and a whole step takes ",
+               whole, kFix, " or a faster machine would help");
+  }
+
   // Says what would let a second worker help.
-  std::string obstacle() const {
+  std::string obstacle(WorkerId trainer) const {
     if (estimator_.all.size() == 1) return "no other worker is there";
     if (input_.is_indivisible()) return "its batch cannot be divided";
     if (input_.refusal) return refusal_text(*input_.refusal);
     const GradientModel gradients(estimator_);
     const auto plan = gradients.exact(estimator_.all, Participation::Useful);
-    if (!plan) {
-      return "the other workers are too slow even for the smallest part of a batch; a larger batch "
-             "(which changes the training) or faster machines would help";
-    }
     const auto is_nearly_all = [&](const auto& share) { return 12 * share.second > 11 * units_; };
-    if (std::ranges::any_of(plan->shares, is_nearly_all)) return "the others are too slow to help";
+    if (!plan || std::ranges::any_of(plan->shares, is_nearly_all)) return small_part_text(trainer);
     if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
       return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
              "training) would help";
