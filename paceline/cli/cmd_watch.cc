@@ -86,8 +86,7 @@ int cmd_watch(const WatchArgs& args) {
   monitor::Monitor monitor;
   const auto url = launch::open_page(monitor, args.page.value_or("127.0.0.1:0"));
   if (!url) return launch::report_error(url.error(), false);
-  // This dashboard has no folder, and no actions.
-  launch::announce_page(*url, monitor.action_token());
+  launch::announce_page(*url);
   if (!follow_run(*run, monitor)) return 0;
   show_end(*run, monitor);
   while (await_next_look()) {

@@ -118,7 +118,7 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
                config.cluster.servers, config.cluster.servers == 1 ? " server; " : " servers; ",
                folder.path.string()));
   }
-  announce_page(hosting.page, cat("$(cat ", launch::quoted(folder.action_token().string()), ")"));
+  announce_page(hosting.page);
 }
 
 // ---- the run ----

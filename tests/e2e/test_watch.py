@@ -46,7 +46,7 @@ class Command:
 
     def connect(self):
         url = urllib.parse.urlsplit(self.said(r"dashboard: (.+)\n"))
-        self.token = self.token or subprocess.getoutput(f"cd {self.folder} && echo {url.query.removeprefix('token=')}")
+        self.token = self.token or url.query.removeprefix("token=")
         self.address = (url.hostname, url.port)
         return self
 
@@ -120,7 +120,7 @@ def check_that_bad_clients_do_no_harm(page):
 
 
 def test_the_page_lasts_from_the_start_to_the_end(start):
-    run = start("run", *SLOWLY, "--set", "run.checkpoint_every=0", "train.py", JPY_PARENT_PID="1")
+    run = start("run", *SLOWLY, "--set", "run.checkpoint_every=0", "train.py")
     wait_for("a loss", run.losses)
     folder = (run.folder / "runs/latest").resolve()
     check_who_may_ask(run, (folder / "join-token").read_text().split()[0].split("/")[1])
@@ -129,7 +129,7 @@ def test_the_page_lasts_from_the_start_to_the_end(start):
     watch = start("watch")
     assert wait_for("a loss in `watch`", watch.losses)[0] <= run.losses()[0]
     assert run.data()["actions"] == [] and run.ask(f"/stop?token={run.token}", "POST").status == 403, (
-        "a notebook shows this token"
+        "the log shows this token"
     )
     run.token = (folder / "action-token").read_text()
     assert run.token not in run.log.read_text()
@@ -198,6 +198,7 @@ def test_a_follower_shows_the_run_and_keeps_its_page_as_the_leader(start):
     key = run.said(r"paceline join (\S+)")
     follower = start("join", key, *SLOWLY, "train.py", machine="second")
     assert wait_for("a loss on the follower", follower.losses)[0] <= run.losses()[0]
+    follower.token = (follower.folder / "runs/latest/action-token").read_text()
     assert follower.data()["actions"] == [] and follower.token not in follower.log.read_text()
     wait_for(
         "the follower's steps",

@@ -62,14 +62,12 @@ Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std
   // Others may read a log. Jupyter saves what its pseudo-terminal shows.
   const bool is_notebook = !variable("JPY_PARENT_PID").empty();
   if (os::is_terminal(os::kStandardError) && !is_notebook) return start + monitor.action_token();
-  if (is_token_given) return cat(start, "$", kTokenVariable);
-  // While a cell trains, its user cannot read a file. This token only shows the run.
-  return is_notebook ? *url : start;
+  // The random token only shows this run. The user's own token may outlive the run.
+  return is_token_given ? cat(start, "$", kTokenVariable) : *url;
 }
 
-void announce_page(std::string url, const std::string& in_log) {
+void announce_page(const std::string& url) {
   if (url.empty()) return;
-  if (url.ends_with('=')) url += in_log;
   notify(cat("dashboard: ", url));
   show_page(url);
 }
