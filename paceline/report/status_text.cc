@@ -78,13 +78,19 @@ std::string time_left_words(const Json& status) {
   return left && *left > 0 ? cat("ETA ", rough_duration(*left)) : "";
 }
 
-std::string metric_words(const Json& status, const char* name) {
+std::string metric_words(const Json& status, const char* name, const char* label = nullptr) {
+  if (label == nullptr) label = name;
   const Json& metrics = field(status, "metrics");
   const auto value = number(metrics, name);
-  if (!value) return metrics.contains(name) ? cat(name, " not finite") : "";
+  if (!value) return metrics.contains(name) ? cat(label, " not finite") : "";
   char digits[32];
   std::snprintf(digits, sizeof digits, "%#.4g", *value);
-  return cat(name, " ", digits);
+  return cat(label, " ", digits);
+}
+
+std::string loss_words(const Json& status) {
+  const std::string logged = metric_words(status, "loss");
+  return logged.empty() ? metric_words(status, "backward_loss", "loss") : logged;
 }
 
 std::string accuracy_words(const Json& status) {
@@ -293,7 +299,7 @@ std::string block_headline(const Json& status, const Window& window) {
 
 std::string block_metrics(const Json& status, const Window& window) {
   BlockLine line(window);
-  line.add_cell(metric_words(status, "loss"), kSgrBold);
+  line.add_cell(loss_words(status), kSgrBold);
   line.add_cell(speedup_words(status), kSgrBold);
   line.add_cell(accuracy_words(status)).add_cell(speed_words(status));
   if (step_words(status).empty()) return line.str();  // The run has not chosen yet.
@@ -420,10 +426,10 @@ std::string progress_line(const Json& status) {
   const std::string step = step_words(status);
   const std::string speed = speed_words(status);
   if (step.empty() && speed.empty()) return {};
-  return printable(joined_words(
-      {step, metric_words(status, "loss"), accuracy_words(status), speed, speedup_words(status),
-       time_left_words(status), shares.empty() ? "" : cat("shares ", join(shares))},
-      "  "));
+  return printable(
+      joined_words({step, loss_words(status), accuracy_words(status), speed, speedup_words(status),
+                    time_left_words(status), shares.empty() ? "" : cat("shares ", join(shares))},
+                   "  "));
 }
 
 std::string status_report(const Json& status) {

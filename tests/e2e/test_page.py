@@ -46,7 +46,7 @@ while True:
         loss = torch.nn.functional.cross_entropy(model(inputs), labels)
         loss.backward()
         optimizer.step()
-        paceline.log({{"loss": loss, {HOSTILE!r}: 1.0}})
+        paceline.log({{{HOSTILE!r}: 1.0}})
 """
 
 # Counts the pixels of the lanes that have the colour of computing.

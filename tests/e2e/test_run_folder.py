@@ -31,7 +31,7 @@ for step, batch in enumerate(loader):
     optimizer.step()
     if step == 2:
         runs.rename(runs.with_name("moved"))
-        assert paceline.status()["train_loss"] is None
+        assert paceline.status()["phase"] == "training"
     while step == 5 and sys.argv[1] == "delete" and runs.with_name("moved").exists():  # The run may be writing there.
         shutil.rmtree(runs.with_name("moved"), ignore_errors=True)
 """
@@ -51,7 +51,7 @@ def test_a_script_trains_on_when_its_folder_goes_away(tmp_path, options, then, p
     summary = json.loads((folder / "summary.json").read_text())
     assert tmp_path / named_model(done.stderr) == folder / summary["model_file"]
     assert set(safetensors.torch.load_file(folder / "checkpoints/final.safetensors")) == {"weight", "bias"}
-    assert (summary["batches"], summary["train_loss"], summary["evaluation_problem"]) == (8, None, None)
+    assert (summary["batches"], summary["evaluation_problem"]) == (8, None)
 
 
 def test_a_new_coordinator_starts_in_a_folder_that_was_deleted_and_moved(train, paceline):

@@ -101,7 +101,8 @@ def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
     assert last.startswith("epoch 2: ")
     assert float(last.split()[-1]) > 0.8
     assert "batches:  360 in " in done.stderr
-    metrics = json.loads((tmp_path / "runs/latest/metrics.jsonl").read_text().splitlines()[-1])
+    lines = map(json.loads, (tmp_path / "runs/latest/metrics.jsonl").read_text().splitlines())
+    *_, metrics = (line for line in lines if "batches" in line)
     with safetensors.safe_open(tmp_path / "runs/latest/checkpoints/final.safetensors", "pt") as file:
         assert (metrics["batches"], metrics["samples"], file.metadata()["batches"]) == (360, None, "360")
     # At the end of an epoch the main worker has everybody's model, which is also the saved one.

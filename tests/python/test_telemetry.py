@@ -59,6 +59,31 @@ def test_the_parts_of_a_step_give_its_mean(accumulation, is_told):
     assert heard.lengths - {(0, 0)} == {(12 // accumulation, 6 // accumulation)}
 
 
+@pytest.mark.parametrize("accumulation, is_told", [(1, True), (2, True), (2, False)])
+def test_a_loop_reports_its_backward_loss_until_it_logs_its_own(accumulation, is_told):
+    def loop(session):
+        torch.manual_seed(0)
+        model = torch.nn.Linear(1, 1)
+        optimizer, loader = torch.optim.SGD(model.parameters(), 0.1), DataLoader(torch.arange(45.0) ** 2, 8)
+        session.add(model, optimizer)
+        LoaderLoop(session, loader, accumulation if is_told else 1)
+        session.recorder.start(heard)
+        for _ in range(2):
+            for number, batch in enumerate(loader, 1):
+                ((0 * model(batch[:, None]).mean() + batch.mean()) / accumulation).backward()
+                if number % accumulation == 0:
+                    optimizer.step()
+            session.recorder.log(telemetry.checked({"loss": -1}))
+        session.recorder.finish()
+
+    heard, steps = Heard(), 6 // accumulation
+    FakeRun(lambda _: [3, 5]).train(loop, 2)
+    losses = heard.means("backward_loss")
+    assert list(losses) == list(range(1, steps + 1))
+    assert losses[2] == pytest.approx(expected(accumulation).expected[2])
+    assert heard.means("loss") == {steps: -1, 2 * steps: -1}
+
+
 def test_a_value_after_the_loop_weighs_the_samples_of_the_epoch():
     heard = Heard()
     FakeRun(lambda step: [8, 0] if step % 6 else [2, 6]).train(lambda session: script(session, heard), 2)

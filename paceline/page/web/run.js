@@ -41,7 +41,8 @@ class Run {
     this.staleSeconds = data.stale_seconds;
     this.table = listOf(data.table);
     this.config = data.config;
-    this.curves = new Map(Object.entries(data.curves ?? {}));
+    const { backward_loss: loss, ...logged } = data.curves ?? {};
+    this.curves = new Map(Object.entries(loss ? { loss, ...logged } : logged));  // A script's own `loss` wins.
     this.events = listOf(data.events);
     this.workers = listOf(this.status.workers);
     this.byRank = new Map(this.workers.map((worker) => [worker.rank, worker]));

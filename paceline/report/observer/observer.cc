@@ -296,7 +296,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   const double batch_samples = samples_in_batch(config, stats, start);
   const bool is_over = stats.phase >= core::Phase::Finishing;
   const std::string& policy = config.sync.policy;
-  const auto loss = metrics_.find("loss");
+  const auto loss = metrics_.find(metrics_.contains("loss") ? "loss" : "backward_loss");
 
   Json status;
   status["run"] = options_.run;

@@ -116,6 +116,7 @@ class Recorder:
     def __init__(self, session: SessionState) -> None:
         self._last_epoch = 0  # First epoch after the script's loop, or 0 if the script does not say.
         self._follows_step = False
+        self._has_own_loss = False
         self._session = session
         self._sender: TelemetrySender | None = None
         self._process = os.getpid()  # A loader's forked processes must not send.
@@ -158,6 +159,8 @@ class Recorder:
     def log(self, values: Values, samples: float | None = None) -> None:
         """Records the values. Inside a window, `samples` replaces the weight of the iteration."""
         session = self._session
+        if any(name == b"loss" for name, _ in values):
+            self._has_own_loss = True
         if (step := session.step) is None:
             if not session.cursor.is_behind:
                 self._log_outside(values)
@@ -168,6 +171,15 @@ class Recorder:
         elif step.window.assignment and (not step.window.assignment.is_replay or session.setup.settings.is_main_now):
             # It may validate.
             self._hold(values, self._weight if samples is None else _Weight(samples), None)
+
+    def log_backward_loss(self, loss: float, samples: float) -> None:
+        """Records the loss of the window that has just ended, unless the script logs its own.
+
+        The metric has its own name, because a script may log a different `loss` later, or on only one worker.
+        """
+        if self._before and not self._has_own_loss:
+            self._hold([(b"backward_loss", loss)], _Weight(samples), self._before[1])
+            self._send(waits=False)
 
     def begin_iteration(self, step: Step, one: Iteration) -> None:
         self._weight = _Weight(0 if step.window.traits.measures else self._session.setup.division.samples_of(one))

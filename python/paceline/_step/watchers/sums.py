@@ -39,6 +39,8 @@ _thread = threading.local()  # Its `gradients` are set during a window.
 
 
 class _Session(telemetry.SessionState, Protocol):
+    recorder: telemetry.Recorder
+
     @property
     def backend(self) -> Backend: ...
 
@@ -50,9 +52,9 @@ class _Session(telemetry.SessionState, Protocol):
 
 
 class LossReport(Watcher):
-    """Adds each step's loss to the replica's `EpochLoss`.
+    """Adds each step's loss to the replica's `EpochLoss`, and records it for the dashboard.
 
-    The main worker prints that, because it has the replica after each epoch.
+    The main worker prints the epoch's loss, because it has the replica after each epoch.
     """
 
     def __init__(self, session: _Session) -> None:
@@ -111,8 +113,11 @@ class LossReport(Watcher):
             samples = batches * max(1, setup.division.batch_size)
             if is_whole and isinstance(setup.order, Order) and setup.division.batch_size:
                 samples = sum(map(len, window.batches(setup)))
-            epoch.total += float(self._loss) * setup.division.accumulation / batches * samples
+            loss = float(self._loss) * setup.division.accumulation / batches
+            epoch.total += loss * samples
             epoch.samples += samples
+            if period := self._session.progress.period:  # Only the first update shows whether the script accumulates.
+                self._session.recorder.log_backward_loss(loss * period, samples)
 
     def end_loop(self, is_early: bool = False) -> None:
         session = self._session
