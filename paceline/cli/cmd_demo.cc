@@ -52,6 +52,7 @@ std::vector<DemoRun> demo_runs(const DemoTask& task) {
        {"--sync=bsp", "--set=cluster.workers=1", cat("--set=train.batch_size=", 4 * kDemoBatch),
         cat("--set=cluster.step_floor_ms=[", 4 * task.step_ms, "]")}},
       {"BSP", {"--sync=bsp"}},
+      {"ASP", {"--sync=asp"}},
       {"SSP", {"--sync=ssp:3"}},
       {"DynamicSSP", {"--sync=dssp:3-15"}},
       {"ElasticBSP", {"--sync=elastic_bsp:15"}},
@@ -160,10 +161,11 @@ Status show_demo_results(const DemoTask& task, const std::vector<DemoResult>& re
     runs.push_back({{"label", run.label}, {"faults", faults}, {"summary", run.summary}});
   }
   const std::vector<std::string>& faults = results.back().faults;
-  const std::string fault_note = faults.empty() ? "The last run ended before its first fault."
-                                                : cat("In the last run, ", join(faults), ".");
+  const std::string fault_note = faults.empty()
+                                     ? "The last run ended before its first fault."
+                                     : cat("Injected in the last run: ", join(faults), ".");
   report::Json data = report::page_data(ended);
-  data["problems"].push_back(cat(demo_conditions(task), " ", fault_note));
+  data["description"] = cat(demo_conditions(task), " ", fault_note);
   if (auto ok = store::write_file(file, page::report_html(data)); !ok) return ok;
   if (json) {
     launch::print_json({{"data", task.data_folder.empty() ? "generated" : "fashion_mnist"},

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstdio>
 #include <optional>
+#include <span>
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
@@ -87,6 +88,15 @@ Result<std::vector<std::string>> follow_training(const os::Child& command, const
   return injected;
 }
 
+// The run cannot know who stopped its worker, so its alert suspects the machine. The report's
+// events and timeline still show the fault.
+void drop_alerts_about(const DemoFault& fault, report::Json& status) {
+  if (report::list(status, "alerts").empty()) return;
+  std::erase_if(status["alerts"].get_ref<report::Json::array_t&>(), [&](const report::Json& alert) {
+    return report::text(alert, "kind") == "lost" && report::field(alert, "rank") == fault.worker;
+  });
+}
+
 }  // namespace
 
 Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::path& config,
@@ -112,6 +122,9 @@ Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::pat
   }
   bar.show(1);
   ended->label = run.label;
+  for (const DemoFault& fault : std::span(run.faults).first(faults->size())) {
+    if (ended->history.is_object()) drop_alerts_about(fault, ended->history["status"]);
+  }
   return DemoResult{*ended, *faults};
 }
 

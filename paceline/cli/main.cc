@@ -357,8 +357,8 @@ int main(int argc, char** argv) {
       {"demo",
        "paceline demo",
        "Compares the policies and a gradient code on this machine. Four workers with emulated "
-       "speeds train a small C++ model under BSP, SSP, DynamicSSP, ElasticBSP, and a low-rank code "
-       "with faults. It takes less than a minute.",
+       "speeds train a small C++ model under BSP, ASP, SSP, DynamicSSP, ElasticBSP, and a low-rank "
+       "code with faults. It takes less than a minute.",
        {{"--pytorch", "Trains a PyTorch script instead, in about two minutes", &demo.pytorch},
         {"--data DIR", "Folder of Fashion-MNIST, or `generated` (Debian's package if installed)",
          &demo.data},

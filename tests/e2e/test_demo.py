@@ -10,24 +10,31 @@ import sys
 import venv
 
 import pytest
-from conftest import BUILD, DEADLINE, ENVIRONMENT, processes_of, start_script, wait_for_file
+from conftest import BUILD, DEADLINE, ENVIRONMENT, ROOT, processes_of, start_script, wait_for_file
+
+ROW = re.compile(r"^(\w.*?) +[\d.]+s +[\d.]+x +([\d.]+)% ", re.M)
 
 
 @pytest.mark.full
-def test_the_demo_compares_six_runs_and_kills_a_worker(paceline):
+def test_the_demo_compares_its_runs_and_kills_a_worker(paceline):
     demo = paceline("demo", "--data", "generated", env={"PATH": ""})
     assert demo.code == 0, demo.err
-    rows = dict(re.findall(r"^(\w.*?) +[\d.]+s +[\d.]+x +([\d.]+)% ", demo.out, re.M))
-    assert list(rows) == ["one fast worker", "BSP", "SSP", "DynamicSSP", "ElasticBSP", "low-rank code, faults"]
+    rows = dict(ROW.findall(demo.out))
+    assert list(rows) == ["one fast worker", "BSP", "ASP", "SSP", "DynamicSSP", "ElasticBSP", "low-rank code, faults"]
     assert min(map(float, rows.values())) > 50  # Guessing gives 10%.
     text = " ".join(demo.out.split())
     assert "generated data" in text and "speeds are emulated" in text
     report = pathlib.Path(demo.out.split()[-1])
-    assert all(f'"label":"{label}"' in report.read_text() for label in rows)
-    coded = json.loads((report.parent / "6/latest/summary.json").read_text())
+    page = json.loads(re.search(r'type="application/json">(.*?)</script>', report.read_text())[1])
+    assert [run["label"] for run in page["runs"]] == list(rows)
+    assert "speeds are emulated" in page["description"] and page["problems"] == []
+    assert "lost" not in [alert["kind"] for alert in page["runs"][-1]["status"]["alerts"]]
+    coded = json.loads((report.parent / "7/latest/summary.json").read_text())
     assert coded["code"].startswith("lowrank")
     # On a very busy machine the run may end before the demo can kill a worker.
     assert ("was killed" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
+    printed = dict(ROW.findall((ROOT / "README.md").read_text()))
+    assert list(printed) == list(rows), "run tools/pictures --only demo"
 
 
 def test_ctrl_c_ends_all_processes_of_the_demo(tmp_path):

@@ -257,7 +257,9 @@ class Curves {
     const first = runs.length > 1 ? ["test_accuracy", ...FIRST_METRICS] : FIRST_METRICS;
     const all = new Set(runs.flatMap((run) => [...run.curves.keys()]));
     const own = [...all].filter((name) => !SPEED_METRICS.includes(name));
-    const names = [...new Set([...first, ...own, ...SPEED_METRICS])].filter((name) => all.has(name));
+    // A short run has measured its speed only once, which gives no curve.
+    const speeds = SPEED_METRICS.filter((name) => runs.every((run) => run.curves.get(name)?.values?.length !== 1));
+    const names = [...new Set([...first, ...own, ...speeds])].filter((name) => all.has(name));
     const shown = this.showsAll ? names : names.slice(0, CHARTS_SHOWN);
     // Policies differ in how long a step takes, so a comparison begins with time.
     const settings = { axis: this.axis ?? (runs.length > 1 ? "seconds" : "steps"), isSmooth: this.isSmooth, theme: cssValue("card") };

@@ -2,6 +2,7 @@
 
 const SILENT_AFTER_SECONDS = 5;
 const ALERTS_SHOWN = 4;
+const MAX_CARDS_PER_ROW = 5;
 const VERDICTS = new Map([
   ["same", "Same as one machine"], ["similar", "Similar to one machine"], ["unchecked", "Unchecked"], ["different", "Different from one machine"],
 ]);
@@ -109,7 +110,7 @@ function measureOf(runs) {
   return { value: (run) => run.seconds, text: durationText, note: "training time", sign: 0 };
 }
 
-function comparisonSummary(runs) {
+function comparisonSummary({ runs, description }) {
   const measure = measureOf(runs);
   const scores = runs.map((run) => (isNumber(measure.value(run)) ? measure.sign * measure.value(run) : -Infinity));
   const isBest = (i) => scores[i] === largest(scores) && scores[i] > smallest(scores);
@@ -123,12 +124,18 @@ function comparisonSummary(runs) {
       shares && [timeBar(shares), el("div.note", `waits ${percentText(shares[WAITING])} of the time`)]);
   };
   const common = new Set(runs.map(subtitle)).size === 1 && subtitle(runs[0]);
-  return el("div.card.hero", el("div.head", el("h1", `${runs.length} runs compared`), el("span.note", common)), el("div.figures.runs", runs.map(entry)));
+  const cards = el("div.figures.runs", runs.map(entry));
+  const rows = Math.ceil(runs.length / MAX_CARDS_PER_ROW);
+  cards.style.setProperty("--columns", Math.ceil(runs.length / rows));
+  return el("div.card.hero",
+    el("div.head", el("h1", `${runs.length} runs compared`), el("span.note", common)),
+    description !== "" && el("p.description", description),
+    cards);
 }
 
 function showSummary(page) {
   const { runs } = page;
-  fill(byId("summary"), runs.length === 1 ? runSummary(runs[0], page) : runs.length > 1 && comparisonSummary(runs));
+  fill(byId("summary"), runs.length === 1 ? runSummary(runs[0], page) : runs.length > 1 && comparisonSummary(page));
   fill(byId("run-name"), runs.length === 1 && runs[0].name);
   const progress = page.live && isNumber(runs[0]?.status.progress) && percentText(Math.floor(100 * runs[0].status.progress + 1e-9) / 100);
   document.title = [progress, runs.length === 1 ? runs[0].name : runs.map((run) => run.label).join(" vs "), "Paceline"].filter(Boolean).join(" · ");
