@@ -4,6 +4,7 @@
 #include <cstring>
 
 #include "paceline/algo/compression/bits.h"
+#include "paceline/algo/compression/matrix_scales.h"
 #include "paceline/base/vector_clones.h"
 
 namespace paceline::compression {
@@ -13,7 +14,7 @@ using FloatBlock = std::array<float, kBlock>;
 
 // Byte i of an Int4 block holds the values i and i + kHalfBlock, so no loop needs a shuffle.
 constexpr std::size_t kHalfBlock = kBlock / 2;
-// Smaller blocks count as zero. A residual would otherwise decay into slow denormal numbers.
+// Smaller magnitudes count as zero. A residual would otherwise decay into slow denormal numbers.
 constexpr float kMinMagnitude = 1e-25F;
 
 // The code of zero. The other codes lie symmetrically around it.
@@ -62,19 +63,29 @@ constexpr int zero_point(Compression type) { return type == Compression::Int4 ? 
 }  // namespace
 
 PACELINE_VECTOR_CLONES
-bool quantize(Compression type, std::span<const float> values, std::span<const float> residual,
-              std::span<float> next_residual, std::span<std::byte> bytes) {
-  FloatBlock wanted{};
-  FloatBlock sent{};
+bool quantize_matrix(Compression type, TensorShape shape, std::span<const float> values,
+                     std::span<const float> residual, std::span<float> next_residual,
+                     std::span<std::byte> bytes) {
+  const std::span<std::byte> blocks = bytes.last(quantized_size(type, values.size()));
+  const std::span<std::byte> scales = bytes.first(bytes.size() - blocks.size());
+  std::ranges::fill(scales, std::byte{0});
+  // `next_residual` holds all that is still to be sent.
+  for (std::size_t i = 0; i < values.size(); ++i) {
+    const float sum = values[i] + residual[i];
+    next_residual[i] = std::abs(sum) < kMinMagnitude ? 0 : sum;
+  }
+  equilibrate(shape, next_residual, scales);
+  FloatBlock block{};
   for (std::size_t at = 0; at < values.size(); at += kBlock) {
     const std::size_t count = std::min(kBlock, values.size() - at);
-    if (count < kBlock) wanted.fill(0);
-    for (std::size_t i = 0; i < count; ++i) wanted[i] = values[at + i] + residual[at + i];
-    std::byte* const block = &bytes[quantized_size(type, at)];
-    if (!encode_block(type, wanted, block)) return false;
-    decode_block(type, block, sent);
-    for (std::size_t i = 0; i < count; ++i) next_residual[at + i] = wanted[i] - sent[i];
+    if (count < kBlock) block.fill(0);
+    for (std::size_t i = 0; i < count; ++i) block[i] = next_residual[at + i];
+    std::byte* const encoded = &blocks[quantized_size(type, at)];
+    if (!encode_block(type, block, encoded)) return false;
+    decode_block(type, encoded, block);
+    for (std::size_t i = 0; i < count; ++i) next_residual[at + i] -= block[i];
   }
+  rescale(shape, scales, next_residual);
   return true;
 }
 
@@ -106,6 +117,12 @@ void dequantize(Compression type, std::span<const std::byte> bytes, std::span<co
     }
     for (std::size_t i = 0; i < count; ++i) sums[at + i] = values[i];
   }
+}
+
+void dequantize_matrix(Compression type, TensorShape shape, std::span<const std::byte> bytes,
+                       std::span<float> values) {
+  dequantize(type, bytes.last(quantized_size(type, values.size())), {}, values);
+  rescale(shape, bytes, values);
 }
 
 }  // namespace paceline::compression

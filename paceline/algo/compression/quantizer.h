@@ -20,12 +20,20 @@ constexpr std::size_t quantized_size(Compression type, std::size_t count) {
   return (count + kBlock - 1) / kBlock * block_bytes;
 }
 
+// The bytes of a matrix are its column scales, its row scales (matrix_scales.h) and its blocks.
+constexpr std::size_t quantized_size(Compression type, TensorShape shape) {
+  const std::size_t scale_words = (shape.rows + shape.columns + sizeof(float) - 1) / sizeof(float);
+  return scale_words * sizeof(float) + quantized_size(type, shape.rows * shape.columns);
+}
+
 // The next two functions return false if a value to encode is not finite. Their outputs are then
 // incomplete.
 
-// Encodes values + residual, and writes the rounding error to `next_residual`.
-bool quantize(Compression type, std::span<const float> values, std::span<const float> residual,
-              std::span<float> next_residual, std::span<std::byte> bytes);
+// Encodes values + residual, and writes the rounding error to `next_residual`. A small row or
+// column keeps its precision beside a large one.
+bool quantize_matrix(Compression type, TensorShape shape, std::span<const float> values,
+                     std::span<const float> residual, std::span<float> next_residual,
+                     std::span<std::byte> bytes);
 // Encodes values - view, and adds the decoded difference to `view`, as dequantize() does.
 bool quantize_difference(Compression type, std::span<const float> values, std::span<float> view,
                          std::span<std::byte> bytes);
@@ -34,5 +42,8 @@ bool quantize_difference(Compression type, std::span<const float> values, std::s
 // It accepts any bytes.
 void dequantize(Compression type, std::span<const std::byte> bytes, std::span<const float> base,
                 std::span<float> sums);
+// Decodes the bytes of quantize_matrix(). It accepts any bytes.
+void dequantize_matrix(Compression type, TensorShape shape, std::span<const std::byte> bytes,
+                       std::span<float> values);
 
 }  // namespace paceline::compression

@@ -6,9 +6,12 @@
 
 #include "paceline/base/random.h"
 #include "paceline/parameter_server/quantization/pull_decoder.h"
+#include "paceline/parameter_server/quantization/push_codec.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 #include "paceline/parameter_server/quantization/shard_codec.h"
 #include "paceline/parameter_server/shards.h"
+#include "tests/fixtures/base/corpus_testing.h"
+#include "tests/fuzz/parameter_server/push_codec_fuzz_target.h"
 
 // The simulator tests pulls under faults (sim/quantization_test.cc).
 namespace paceline::core::ps::quantization_test {
@@ -50,7 +53,7 @@ struct Quantization : ::testing::Test, Trainer {
   }
 
   HeapPool pool;
-  TrainerInfo model{{{"variance", {3}, TensorKind::Buffer}, {"weight", {200}}, {"bias", {100}}}};
+  TrainerInfo model{{{"variance", {3}, TensorKind::Buffer}, {"weight", {10, 20}}, {"bias", {100}}}};
   std::vector<protocol::Shard> shards{{.count = kFloats}};
   std::vector<ShardPart> parts = parts_in(model.tensors, 0, kFloats);
   std::shared_ptr<GradientEncoder> encoder =
@@ -69,7 +72,39 @@ TEST_F(Quantization, TheRoundingErrorsOfPushesDoNotAddUp) {
     }
     EXPECT_THAT(error, ::testing::Each(FloatNear(0, 1.3F / static_cast<float>(1U << bits))));
     EXPECT_EQ(error[0], 0) << "a buffer is exact";
-    EXPECT_EQ(pushed_bytes, 3 * 4 + 3 * (4 + 16 * bits));
+    const std::size_t shapes_and_scales = (16 + 32) + (16 + 104);
+    EXPECT_EQ(pushed_bytes, 3 * 4 + shapes_and_scales + 3 * (4 + 16 * bits));
+  }
+}
+
+// One channel of each axis in turn is large. The shard begins and ends within a row.
+TEST_F(Quantization, ALargeChannelDoesNotRoundTheOthersToZero) {
+  constexpr std::size_t kCut = 5;
+  const std::vector<std::uint64_t> shapes[] = {{300}, {64, 16}, {600, 1000}, {16, 3, 5, 5}};
+  Rng rng(1);
+  for (const auto& shape : shapes) {
+    const Tensor tensors[] = {{"weight", shape}};
+    const std::size_t end = tensors[0].size() - kCut;
+    const PushCodec codec(Compression::Int4, tensors, kCut, end);
+    std::size_t stride = tensors[0].size();
+    for (const std::uint64_t side : shape) {
+      stride /= side;
+      const auto factor = [&](std::size_t i) {
+        return (kCut + i) / stride % side == side / 2 ? 1e5 : 1;
+      };
+      std::vector<float> gradient(codec.count());
+      for (std::size_t i = 0; i < gradient.size(); ++i)
+        gradient[i] = static_cast<float>(factor(i) * (1 + rng.unit()));
+      const std::vector<float> zeros(codec.count());
+      std::vector<float> residual(codec.count());
+      std::vector<float> decoded(codec.count());
+      std::vector<std::byte> bytes(codec.size());
+      for (const auto& piece : codec.pieces())
+        ASSERT_TRUE(codec.encode(piece, gradient, zeros, residual, bytes));
+      ASSERT_TRUE(PushCodec::decode(codec.type(), parts_in(tensors, kCut, end), bytes, decoded));
+      for (std::size_t i = 0; i < gradient.size(); ++i)
+        ASSERT_NEAR(decoded[i] / gradient[i], 1, 0.35) << "axis of " << side << ", value " << i;
+    }
   }
 }
 
@@ -84,14 +119,14 @@ TEST_F(Quantization, NeitherASpikeNorANaNReachesTheNextPush) {
 }
 
 TEST_F(Quantization, ATensorWithoutAGradientKeepsItsResidual) {
-  const ShardCodec codec(Compression::Int4, parts);
+  const PushCodec codec(Compression::Int4, model.tensors, 0, kFloats);
   const std::vector<float> zeros(kFloats);
   std::vector<float> next_residual = values;
   std::vector<std::byte> bytes(codec.size(), std::byte{1});
   for (const auto& piece : codec.pieces())
-    ASSERT_TRUE(codec.encode_gradient(piece, zeros, values, next_residual, bytes));
+    ASSERT_TRUE(codec.encode(piece, zeros, values, next_residual, bytes));
   EXPECT_EQ(next_residual, values);
-  codec.decode(bytes, {}, values);
+  ASSERT_TRUE(PushCodec::decode(codec.type(), parts, bytes, values));
   EXPECT_EQ(values, zeros);
 }
 
@@ -127,6 +162,11 @@ TEST_F(Quantization, PayloadsOfAWrongSizeOrBaseAreRefused) {
   EXPECT_FALSE(decodes(2, 1, size)) << "the server has restarted";
   EXPECT_EQ(outputs.size(), 4U) << "each failure asks for a whole view";
   EXPECT_TRUE(decodes(1, 1, size));
+}
+
+TEST(PushCodec, SurvivesTheFuzzersCorpus) {
+  paceline::fuzzing::replay_and_mutate(PACELINE_CORPUS "/push_codec_fuzz", 1000,
+                                       fuzzing::fuzz_push_codec);
 }
 
 }  // namespace paceline::core::ps::quantization_test

@@ -5,8 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
-#include "paceline/parameter_server/quantization/shard_codec.h"
-#include "paceline/parameter_server/shards.h"
+#include "paceline/parameter_server/quantization/push_codec.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -15,7 +14,7 @@ namespace {
 // withdraw a gradient or fail, so the residual changes only in finish().
 class PushEncoder {
  public:
-  explicit PushEncoder(ShardCodec codec)
+  explicit PushEncoder(PushCodec codec)
       : codec_(std::move(codec)), residual_(codec_.count()), next_residual_(codec_.count()) {}
 
   Compression type() const { return codec_.type(); }
@@ -34,9 +33,9 @@ class PushEncoder {
       return codec_.size();
     }
     const auto pieces = codec_.pieces();
-    while (open_ > 0 && pieces[open_ - 1].first >= first &&
-           codec_.encode_gradient(pieces[open_ - 1], gradient, residual_, next_residual_,
-                                  payload_->bytes())) {
+    while (
+        open_ > 0 && pieces[open_ - 1].first >= first &&
+        codec_.encode(pieces[open_ - 1], gradient, residual_, next_residual_, payload_->bytes())) {
       --open_;
     }
     return open_ < pieces.size() ? pieces[open_].offset : codec_.size();
@@ -57,7 +56,7 @@ class PushEncoder {
     final_from_ = codec_.count();
   }
 
-  ShardCodec codec_;
+  PushCodec codec_;
   std::vector<float> residual_;
   std::vector<float> next_residual_;
   MutablePayload payload_;
@@ -95,8 +94,8 @@ class QuantizingEncoder final : public GradientEncoder {
     if (!is_quantized(type)) return;
     if (!encoders_.contains(index)) {
       const protocol::Shard& shard = options_.shards[index];
-      const auto parts = parts_in(options_.tensors, shard.begin, shard.begin + shard.count);
-      encoders_.emplace(index, ShardCodec(type, parts));
+      encoders_.emplace(index,
+                        PushCodec(type, options_.tensors, shard.begin, shard.begin + shard.count));
     }
     encoders_.at(index).begin(*options_.pool);
   }
@@ -131,13 +130,13 @@ std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncod
 Result<Payload> decode_push(Compression type, const Payload& payload,
                             std::span<const ShardPart> parts, BufferPool& pool) {
   if (!is_quantized(type) || !payload) return payload;
-  const ShardCodec codec(type, parts);
-  if (size_of(payload) != codec.size()) {
+  std::size_t count = 0;
+  for (const ShardPart& part : parts) count += part.count;
+  const MutablePayload gradient = pool.take(count * sizeof(float));
+  if (!PushCodec::decode(type, parts, payload->bytes(), floats(gradient))) {
     return fail(Code::InvalidArgument,
-                cat("expected ", codec.size(), " quantized bytes, got ", size_of(payload)));
+                cat(size_of(payload), " quantized bytes do not fit a shard of ", count, " floats"));
   }
-  const MutablePayload gradient = pool.take(codec.count() * sizeof(float));
-  codec.decode(payload->bytes(), {}, floats(gradient));
   return Payload(gradient);
 }
 
