@@ -25,6 +25,14 @@ TestScenario two_hosts(const std::string& policy, std::uint64_t bytes_per_second
   return scenario;
 }
 
+// Returns the part of the second host's pushes that were not quantized.
+double float32_share(const core::RunStats& stats) {
+  constexpr double kQuantizedBytes = 3156;  // The model is one vector, so each weight has a scale.
+  const core::WorkerStats& worker = stats.workers[1];
+  const double mean = static_cast<double>(worker.pushed_bytes) / static_cast<double>(worker.steps);
+  return (mean - kQuantizedBytes) / (8192 - kQuantizedBytes);
+}
+
 std::vector<std::string> slowdown_warnings(const TestScenario& scenario) {
   std::vector<std::string> lines = run(scenario, {.keep_log = true}).log;
   std::erase_if(lines, [](const std::string& line) {
@@ -38,11 +46,32 @@ TEST(Quantization, OnlyAnAsynchronousPolicyOnASlowLinkChoosesIt) {
   const core::RunStats stats = run_well(scenario).stats;
   EXPECT_THAT(stats.bytes.compression_reason, HasSubstr("int4 on slow links"));
   EXPECT_EQ(stats.workers[0].pushed_bytes, stats.workers[0].steps * 8192);
-  EXPECT_EQ(stats.workers[1].pushed_bytes, stats.workers[1].steps * 1088) << "from the first step";
+  EXPECT_EQ(float32_share(stats), 0) << "from the first step";
   scenario.run.compression = Compression::Float32;
   EXPECT_EQ(traffic_share(run_well(scenario)), 1);
   EXPECT_EQ(traffic_share(run_well(two_hosts("elastic_bsp:6", 2'500'000))), 1);
   EXPECT_EQ(traffic_share(run_well(two_hosts("bsp", 50'000))), 1);
+}
+
+// The host measures 200 kB/s when it joins. Then its link is 100 times as fast for a while.
+TEST(Quantization, ItLastsOnlyWhileTheLinkIsSlow) {
+  const auto fast_until = [](Time until) {
+    TestScenario scenario = two_hosts("elastic_bsp:6", 200'000);
+    scenario.run.samples = 1000 * scenario.run.batch_size;
+    scenario.hosts[1].link = LinkOptions{.latency = milliseconds(1),
+                                         .bytes_per_second = 200'000,
+                                         .slow = {.factor = 0.01, .until = until}};
+    return run_well(scenario).stats;
+  };
+  const core::RunStats fast = fast_until(Time::max());
+  EXPECT_EQ(fast.bytes.compression, Compression::Float32);
+  EXPECT_GT(float32_share(fast), 0.85);
+
+  const core::RunStats slow_again = fast_until(seconds(50));
+  EXPECT_EQ(slow_again.bytes.compression, Compression::Int4);
+  EXPECT_NEAR(float32_share(slow_again), 0.45, 0.15);
+
+  EXPECT_LT(float32_share(fast_until({})), 0.03) << "trials on a slow link are rare";
 }
 
 TEST(Quantization, AStragglerUnderACodeCatchesUpWithDifferences) {

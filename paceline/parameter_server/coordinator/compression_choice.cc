@@ -27,9 +27,10 @@ std::string bandwidth_text(double bytes_per_second) {
   return cat(fixed(megabits, megabits < 10 ? 1 : 0), " Mbit/s");
 }
 
-protocol::Quantization CompressionChoice::choose(WorkerId worker, bool is_epoch_end) {
+protocol::Quantization CompressionChoice::choose(Time now, const PushId& push, bool is_epoch_end) {
+  const WorkerId worker = push.worker;
   if (!options_.compression && !is_asynchronous_) return {};
-  const Compression type = options_.compression ? requested() : for_link(worker);
+  const Compression type = options_.compression ? requested() : for_link(now, push);
   if (!is_quantized(type)) return {};
   add_reason(stats_.pushes.differences,
              {"quantization", cat("the run has quantized ", is_asynchronous_ ? "pushes and " : "",
@@ -45,6 +46,16 @@ protocol::Quantization CompressionChoice::choose(WorkerId worker, bool is_epoch_
   return choice;
 }
 
+void CompressionChoice::pushed(Time now, const PushId& push) {
+  if (const auto found = trials_.find(push.worker); found != trials_.end())
+    found->second.pushed(now, push.step);
+}
+
+void CompressionChoice::reported(WorkerId worker, const protocol::Progress& progress) {
+  if (const auto found = trials_.find(worker); found != trials_.end())
+    found->second.reported(progress.step, duration_of(progress.compute_nanoseconds));
+}
+
 Compression CompressionChoice::requested() {
   ByteCounts& bytes = stats_.bytes;
   bytes.compression = *options_.compression;
@@ -56,23 +67,36 @@ Compression CompressionChoice::requested() {
   return bytes.compression;
 }
 
-Compression CompressionChoice::for_link(WorkerId worker) {
+Compression CompressionChoice::for_link(Time now, const PushId& push) {
   constexpr double kMaxShare = 0.05;     // Part of a step that float32 transfers may take.
   constexpr double kMinSeconds = 0.005;  // Shorter transfers vanish in a step's other overheads.
   constexpr double kFastLink = 2e9;      // Bytes per second at which quantizing saves no time.
+  const WorkerId worker = push.worker;
   const std::optional<double> bandwidth = bandwidth_to_servers(machines_, worker);
   if (!bandwidth) return Compression::Float32;
   const auto model_bytes = static_cast<double>(sizeof(float) * stats_.model.parameter_count);
   const double seconds = transfers_per_step() * model_bytes / *bandwidth;
+  const double tolerated = std::max(kMinSeconds, kMaxShare * step_seconds(worker));
+  LinkTrial::State state = LinkTrial::State::Float32;
+  if (*bandwidth <= kFastLink && seconds >= tolerated)
+    state = trials_[worker].release(now, push.step, {seconds, tolerated});
+  if (state == LinkTrial::State::Float32) note_fast_link(worker);
+  if (state != LinkTrial::State::Quantized) return Compression::Float32;
+  note_slow_link(worker, seconds, *bandwidth);
+  return compression::kDefaultQuantization;
+}
+
+void CompressionChoice::note_fast_link(WorkerId worker) {
   ByteCounts& bytes = stats_.bytes;
-  if (*bandwidth > kFastLink || seconds < std::max(kMinSeconds, kMaxShare * step_seconds(worker))) {
-    const bool is_news = slow_links_.erase(worker) > 0 || bytes.compression_reason.empty();
-    if (is_news && slow_links_.empty()) {
-      bytes.compression = Compression::Float32;
-      bytes.compression_reason = "pushes and pulls use float32, because the links are fast enough";
-    }
-    return Compression::Float32;
+  const bool is_news = slow_links_.erase(worker) > 0 || bytes.compression_reason.empty();
+  if (is_news && slow_links_.empty()) {
+    bytes.compression = Compression::Float32;
+    bytes.compression_reason = "pushes and pulls use float32, because the links are fast enough";
   }
+}
+
+void CompressionChoice::note_slow_link(WorkerId worker, double seconds, double bandwidth) {
+  ByteCounts& bytes = stats_.bytes;
   if (slow_links_.empty()) {
     const bool has_remote_main_script = options_.stream_unit == StreamUnit::Batches &&
                                         bandwidth_to_servers(machines_, machines_.main());
@@ -81,11 +105,10 @@ Compression CompressionChoice::for_link(WorkerId worker) {
         cat("pushes and pulls use ", compression::to_string(bytes.compression), " on slow links",
             has_remote_main_script ? ", except for the main script's pulls" : "",
             ": float32 would cost ", name_of(stats_, worker), " ", fixed(1000 * seconds, 0),
-            " ms per step at the measured ", bandwidth_text(*bandwidth),
+            " ms per step at the measured ", bandwidth_text(bandwidth),
             ". --set sync.compression=float32 turns that off");
   }
   slow_links_.insert(worker);
-  return compression::kDefaultQuantization;
 }
 
 // The fastest step only gets shorter, so the choice does not go back and forth. A guess bounds the

@@ -7,6 +7,7 @@
 
 #include "paceline/core/machines.h"
 #include "paceline/core/run_stats.h"
+#include "paceline/parameter_server/coordinator/link_trial.h"
 #include "paceline/parameter_server/coordinator/options.h"
 
 namespace paceline::core::ps {
@@ -17,7 +18,8 @@ std::optional<double> bandwidth_to_servers(const Machines& machines, WorkerId wo
 std::string bandwidth_text(double bytes_per_second);  // "940 Mbit/s"
 
 // Chooses which workers quantize their pushes and pulls, and records the reason in the statistics.
-// Each host measures its link when it joins, so the choice is ready for the first step.
+// Each host measures its link when it joins, so the choice is ready for the first step. A
+// LinkTrial corrects a measurement that was too low.
 class CompressionChoice {
  public:
   // All references outlive the choice.
@@ -26,11 +28,15 @@ class CompressionChoice {
       : options_(options), machines_(machines), stats_(stats), is_asynchronous_(is_asynchronous) {}
 
   // Call it for each release. `is_epoch_end` says that the worker gets an epoch's last weights.
-  protocol::Quantization choose(WorkerId worker, bool is_epoch_end);
+  protocol::Quantization choose(Time now, const PushId& push, bool is_epoch_end);
+  void pushed(Time now, const PushId& push);
+  void reported(WorkerId worker, const protocol::Progress& progress);
 
  private:
   Compression requested();
-  Compression for_link(WorkerId worker);
+  Compression for_link(Time now, const PushId& push);
+  void note_fast_link(WorkerId worker);
+  void note_slow_link(WorkerId worker, double seconds, double bandwidth);
   double step_seconds(WorkerId worker);
   double transfers_per_step() const;
 
@@ -39,6 +45,7 @@ class CompressionChoice {
   RunStats& stats_;
   bool is_asynchronous_;
   std::map<WorkerId, Duration> fastest_step_;
+  std::map<WorkerId, LinkTrial> trials_;
   std::set<WorkerId> slow_links_;
 };
 

@@ -635,6 +635,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease == nullptr || !lease->note_report(progress.step)) return;
   metrics_.stepped(worker, progress);
+  if (training_) training_->compression().reported(worker, progress);
   if (auto warning = slowdown_.take(out_.now(), worker, progress))
     out_.log(Level::Warning, std::move(*warning));
 }

@@ -60,6 +60,7 @@ class Training {
   void join(WorkerId worker);
   void take(WorkerId worker, const protocol::Ask& ask);
   WorkerLease& lease_of(WorkerId worker) { return leases_[worker]; }
+  CompressionChoice& compression() { return compression_; }
   // True: the worker stays until the servers have reported its last push.
   bool awaits_last_push(WorkerId worker, const protocol::Goodbye& goodbye);
   bool is_leaving(WorkerId worker) const { return leaving_.contains(worker); }

@@ -1,0 +1,71 @@
+#include "paceline/parameter_server/coordinator/link_trial.h"
+
+#include <algorithm>
+
+namespace paceline::core::ps {
+namespace {
+
+// Noise only makes an exchange slower, so the fastest one of these steps counts.
+constexpr std::size_t kTrialSteps = 4;
+// Consecutive slow steps that end float32 after a passed trial. A busy moment is shorter.
+constexpr std::size_t kRelapseSteps = 32;
+
+}  // namespace
+
+LinkTrial::State LinkTrial::release(Time now, Step step, Cost cost) {
+  if (!quantized_since_) quantized_since_ = now;
+  if (state_ != State::Quantized) {
+    judge(now, cost);
+  } else if (is_trial_due(now, cost)) {
+    state_ = State::Trying;
+    float32_.clear();
+  }
+  timings_[step % 2] = Timing{step, state_ == State::Quantized, now};
+  return state_;
+}
+
+// Quick quantized exchanges refute a bad prediction, and so bring the trial forward.
+bool LinkTrial::is_trial_due(Time now, Cost cost) const {
+  constexpr double kBudget = 0.01;
+  constexpr double kExtraBytes = 7;  // Of float32, for each quantized byte.
+  if (quantized_.size() < kTrialSteps) return false;
+  const double expected = std::min(cost.predicted, kExtraBytes * std::ranges::min(quantized_));
+  const double allowed = kBudget * to_seconds(now - quantized_since_.value_or(now));
+  return kTrialSteps * std::max(expected, measured_cost_) <= allowed;
+}
+
+void LinkTrial::judge(Time now, Cost cost) {
+  if (float32_.size() < kTrialSteps) return;
+  const double extra = std::ranges::min(float32_) - std::ranges::min(quantized_);
+  if (extra < cost.tolerated) {
+    state_ = State::Float32;
+    return;
+  }
+  state_ = State::Quantized;
+  quantized_since_ = now;
+  measured_cost_ = extra;
+}
+
+void LinkTrial::pushed(Time now, Step step) {
+  std::optional<Timing>& timing = timings_[step % 2];
+  if (timing && timing->step == step) timing->pushed = now;
+  record_if_complete(timing);
+}
+
+void LinkTrial::reported(Step step, Duration compute) {
+  std::optional<Timing>& timing = timings_[step % 2];
+  if (timing && timing->step == step) timing->compute = compute;
+  record_if_complete(timing);
+}
+
+void LinkTrial::record_if_complete(std::optional<Timing>& timing) {
+  if (!timing || !timing->pushed || !timing->compute) return;
+  std::deque<double>& exchanges = timing->is_quantized ? quantized_ : float32_;
+  exchanges.push_back(to_seconds(*timing->pushed - timing->released) -
+                      to_seconds(*timing->compute));
+  const std::size_t window = timing->is_quantized ? kTrialSteps : kRelapseSteps;
+  if (exchanges.size() > window) exchanges.pop_front();
+  timing.reset();
+}
+
+}  // namespace paceline::core::ps
