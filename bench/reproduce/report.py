@@ -8,6 +8,7 @@ import code_claims
 import live
 import plan
 import tables
+import thresholds
 from claims import SPEED
 from matplotlib.figure import Figure
 from tables import Table, Trials
@@ -90,8 +91,8 @@ def markdown(block: Block) -> str:
     match block:
         case Picture(file, description):
             return f"![{description}](../pictures/{file})"
-        case Table(caption, head, rows):
-            return f"{caption}\n\n{live.table(head, rows)}"
+        case Table():
+            return block.markdown()
     return str(block)
 
 
@@ -104,6 +105,7 @@ def write(trials: Trials, folder: Path) -> None:
 <h1>The claims of the two theses</h1>
 """
     content = sections(trials)
+    content[thresholds.HEADING] = [*thresholds.section(next(iter(trials)), folder)]
     content["Learning rates"] = [tables.grids(task, results) for task, results in trials.items()]
     for heading, blocks in content.items():
         page += "\n".join([f"<h2>{heading}</h2>", *map(html, blocks)])
@@ -118,12 +120,7 @@ def findings(trials: Trials) -> str:
         f"{corrected}. It needs our correction of stale gradients and a final cooldown "
         f"({SPEED.mean(fashion, UNCORRECTED)} without)."
     )
-    # The rival counts the lead in the same way, so that the threshold gets no credit for our way to count.
-    dynamic = (
-        "**DynamicSSP** bounds the staleness. Against a fixed threshold, its dynamic threshold gives a speed-up of "
-        f"{SPEED.mean(fashion, plan.SAME_COUNT[0])} on two heterogeneous workers."
-    )
-    return "\n".join(f"- {finding}" for finding in (elastic, dynamic, code_claims.finding()))
+    return "\n".join(f"- {finding}" for finding in (elastic, thresholds.finding(), code_claims.finding()))
 
 
 def publish(trials: Trials, folder: Path) -> None:
@@ -132,3 +129,4 @@ def publish(trials: Trials, folder: Path) -> None:
     for heading, blocks in sections(trials).items():
         live.publish("docs/explanation/reproduction.md", heading, "\n\n".join(map(markdown, blocks)) + "\n")
     live.publish("README.md", "findings", findings(trials))
+    thresholds.publish(next(iter(trials)), folder)

@@ -5,6 +5,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 import code_claims
+import live
 import numpy
 import plan
 from claims import ACCURACY, FASTER, HIGHER, QUESTIONS, SPEED, Claim, Question, seconds_to
@@ -19,6 +20,9 @@ class Table(NamedTuple):
     caption: str
     head: list[str]
     rows: list[list[str]]
+
+    def markdown(self) -> str:
+        return f"{self.caption}\n\n{live.table(self.head, self.rows)}"
 
 
 def setting(task: Task) -> str:

@@ -83,6 +83,16 @@ Json failed_json(const FailedPolicy& failed) {
   return {{"policy", failed.policy}, {"error", report::error_json(failed.error)["error"]}};
 }
 
+double mean_staleness(const Outcome& outcome) {
+  double sum = 0;
+  double pushes = 0;
+  for (const auto& [staleness, count] : outcome.staleness) {
+    sum += static_cast<double>(staleness * count);
+    pushes += static_cast<double>(count);
+  }
+  return pushes > 0 ? sum / pushes : 0;
+}
+
 Json winner_json(const Comparison& comparison) {
   const auto winner = winner_of(comparison);
   if (!winner) return nullptr;
@@ -121,6 +131,7 @@ Json to_json(const PolicyOutcome& policy) {
     json[group][name] = mean_of(policy, metric);
     spread[cat(group, "_", name)] = range_of(policy, metric);
   };
+  tell("staleness", "mean", mean_staleness);
   tell("staleness", "p50", quantile(0.5));
   tell("staleness", "p95", quantile(0.95));
   tell("staleness", "max", quantile(1));

@@ -57,7 +57,7 @@ def test_json_has_the_fields_of_the_interface(paceline):
     assert FIELDS <= set(bsp)
     assert bsp["pushes"] == asp["pushes"] == 200
     assert bsp["clock_gap_max"] == 1 and bsp["barriers"] == 50
-    assert bsp["staleness"] == {"p50": 0, "p95": 0, "max": 0}
+    assert bsp["staleness"] == {"mean": 0, "p50": 0, "p95": 0, "max": 0}
     assert asp["wait_share"] == [0, 0, 0, 0] and asp["clock_gap_max"] > 10
     assert bsp["seconds_to_target"] is None and bsp["test_accuracy"] is None
     assert bsp["spread"]["seconds"][0] < bsp["seconds"] < bsp["spread"]["seconds"][1]

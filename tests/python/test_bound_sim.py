@@ -89,6 +89,7 @@ def test_every_push_as_arrays(policy):
     assert list(steps) == one.steps
     quantiles = numpy.quantile(pushes["staleness"], [0.5, 0.95, 1], method="inverted_cdf")
     assert list(quantiles) == [one.staleness["p50"], one.staleness["p95"], one.staleness["max"]]
+    assert one.staleness["mean"] == pytest.approx(pushes["staleness"].mean())
 
 
 def test_frames_and_pictures():

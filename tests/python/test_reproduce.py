@@ -84,3 +84,11 @@ def test_images_and_pickles_give_the_same_records(load, tmp_path):
 def test_the_code_is_exact_and_meets_its_bound(load):
     tolerant, _, least = load("code_claims").of_codes()
     assert tolerant.verdict() == least.verdict() == "reproduced"
+
+
+def test_fixed_thresholds_mix_for_the_mean_staleness_but_not_for_the_maximum(load):
+    thresholds = load("thresholds")
+    waiting_by_staleness = {1: 40, 2: 35, 5: 0}
+    fixed = [thresholds.Outcome(wait, 1, {"mean": age, "max": age}) for age, wait in waiting_by_staleness.items()]
+    assert thresholds.least_waiting(fixed, "mean", 3) == 20
+    assert thresholds.least_waiting(fixed, "max", 3) == 35
