@@ -26,7 +26,7 @@ import tables
 from tables import Table
 from trainings import Simulator
 
-POLICY_SUFFIX = ""  # Options for each policy in the tables of waiting and throughput.
+POLICY_SUFFIX = ",take_over=false"  # The tables of waiting and throughput compare only the thresholds.
 SEEDS = 3
 STEPS = 1000
 HEADING = "Equal staleness"
