@@ -86,6 +86,7 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
                               {"target_file", spec.data.target_file()},
                               {"workers", spec.cluster.workers},
                               {"servers", spec.cluster.servers},
+                              {"step_floor_ms", spec.cluster.step_floor_ms},
                               {"report", args.report},
                               {"prints_json", args.json}};
   return start_launcher(args, {{"runs", spec.run.dir}, {"training", training}},

@@ -14,6 +14,7 @@ import pytest
 import ray
 import ray.tune
 import safetensors.torch
+import tomli
 import torch
 from conftest import BIN, DEADLINE, FORCE_SHARING, processes_of, start_script, wait_for
 from ray.cluster_utils import Cluster
@@ -107,7 +108,8 @@ def test_an_unchanged_command_loses_its_first_node_and_gets_another(cluster, tmp
 
 def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
     project = tmp_path / "project"
-    train = launched_models.command(project, "--on", "ray", "-np", "3", "--report", "mine.html")
+    floors = "--set=cluster.step_floor_ms=[1, 2, 3]"
+    train = launched_models.command(project, "--on", "ray", "-np", "3", "--report", "mine.html", floors)
     (project / ".rayignore").write_text("run.toml")
     variables = os.environ | {"RAY_ADDRESS": cluster.address, "PACELINE_PYTHON": sys.executable}
     run = subprocess.Popen(train, cwd=project, env=variables, stdout=subprocess.PIPE)
@@ -117,6 +119,8 @@ def test_train_forms_one_run_and_loses_its_first_node(cluster, tmp_path):
         nodes = [cluster.add_node(num_cpus=1) for _ in range(3)]
         first = wait_for("the first machine", lambda: next(folder.glob("*/latest/owner.key"), None)).parent
         launched_models.wait_for_three_machines(first)
+        configs = [tomli.loads(path.read_text()) for path in folder.glob("*/latest/config.toml")]
+        assert sorted(config["cluster"]["step_floor_ms"] for config in configs) == [[1], [2], [3]]
         child = json.loads((first / "processes.json").read_text())["processes"][0]["pid"]
         its = pathlib.Path(f"/proc/{child}/environ").read_text().split("\0")
         (lost,) = [node for node in nodes if f"RAY_RAYLET_PID={node.all_processes['raylet'][0].process.pid}" in its]

@@ -12,6 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import dataclasses
 import json
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 REPORTS_VARIABLE = "RAY_REPORTS_TO"  # Variable with the folder that `report` writes to.
 REPORTS_FILE = "reports.jsonl"
 _CONFIG = ".paceline-config.toml"  # A machine's copy of the configuration of `train`.
+_STEP_FLOOR_KEY = "cluster.step_floor_ms"
 _POLL_SECONDS = 0.5
 _NOTICE_SECONDS = 10  # Wait for a place after which the user is told.
 _JOIN_SECONDS = 1800  # Default of cluster.join_timeout.
@@ -86,6 +88,7 @@ def train_command(training: Training, options: Sequence[str], runs: str) -> int:
     """Does the same for a C++ model. Each worker gets one CPU."""
     files = {_CONFIG: pathlib.Path(training.config).read_text()} if training.config else {}
     options = [_CONFIG if word == training.config else word for word in options]
+    options.append(f"--set={_STEP_FLOOR_KEY}={training.step_floor_ms}")
     command = Command(
         "train", training.words(), files, training.inputs(), [portable(path) for path in training.program[:1]]
     )
@@ -157,7 +160,8 @@ class Job:
         # The strategy keeps the actors out of the caller's placement group. That of a Tune trial has no room for them.
         actor = ray.remote(max_restarts=-1, max_task_retries=-1, scheduling_strategy="DEFAULT")(_Machine)
         actor = actor.options(num_cpus=custom.pop("CPU", 0), num_gpus=custom.pop("GPU", 0), resources=custom)
-        machines = [actor.remote(command, self.path) for _ in range(max_workers)]
+        floors, options = _take_step_floors(options)
+        machines = [actor.remote(command, self.path, floors[i % len(floors)]) for i in range(max_workers)]
         try:
             first = self._place(machines, min_workers, resources, options)
             ended = self._watch(machines, first, [f"--set=cluster.minority_timeout={_MINORITY_SECONDS}", *options])
@@ -291,6 +295,22 @@ class Job:
                 file.write(_ask(machine.read, source, offset))
 
 
+def _take_step_floors(options: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Returns the step floors of all workers, and the other options. An empty text stands for no floor."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--step-floor-ms")
+    parser.add_argument("--set", action="append", default=[])
+    known, others = parser.parse_known_args(options)
+    floors = ""
+    for setting in known.set:
+        key, _, value = setting.partition("=")
+        if key.strip() == _STEP_FLOOR_KEY:
+            floors = value.strip("[], ")
+        else:
+            others.append(f"--set={setting}")
+    return (known.step_floor_ms or floors).split(","), others
+
+
 def _stamp(path: str | pathlib.Path) -> tuple[int, float]:
     return (os.path.getsize(path), os.path.getmtime(path)) if os.path.exists(path) else (0, 0)
 
@@ -330,8 +350,9 @@ class _Machine:
 
     _process: subprocess.Popen[bytes] | None = None  # Ray also finalises an object that it has never initialised.
 
-    def __init__(self, command: Command, run: str) -> None:
+    def __init__(self, command: Command, run: str, step_floor: str) -> None:
         self._command = command
+        self._step_floor = step_floor
         self._run = run
         self._cluster = os.path.basename(run)
         self._home = pathlib.Path(tempfile.mkdtemp(prefix="paceline-ray-"))
@@ -439,9 +460,10 @@ class _Machine:
 
     def _start(self, words: list[str], token: str) -> None:
         """Starts `paceline`. The token goes into the environment, because other users can read a command line."""
+        own = ["-np", "1", f"--set=run.dir={self._own}", f"--set={_STEP_FLOOR_KEY}=[{self._step_floor}]"]
         with (self._own / "stdout").open("ab") as output, (self._own / "stderr").open("ab") as errors:
             self._process = subprocess.Popen(
-                [environment.program(), *words, "-np", "1", f"--set=run.dir={self._own}", *self._command.words],
+                [environment.program(), *words, *own, *self._command.words],
                 cwd=self._home,
                 env=environment.variables(
                     PACELINE_JOIN=token, PACELINE_CLUSTER=self._cluster, **{REPORTS_VARIABLE: str(self._own)}

@@ -21,6 +21,7 @@ class Training:
     program: list[str]  # The user's worker program and its arguments. Empty for a built-in model.
     workers: int
     servers: int
+    step_floor_ms: list[float]  # One for each worker, or none.
     report: str
     prints_json: bool
 

@@ -63,7 +63,11 @@ class Inputs:
                     f"the worker program needs {terminal.some(missing)}; "
                     "install that there, or link the program statically"
                 )
-        return [f"--workers={self._training.workers}", *self._training.words(places.__getitem__)]
+        return [
+            f"--workers={self._training.workers}",
+            f"--set=cluster.step_floor_ms={self._training.step_floor_ms}",
+            *self._training.words(places.__getitem__),
+        ]
 
 
 def _files_of(path: Path) -> dict[str, Path]:
