@@ -5,6 +5,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
+#include "paceline/cli/result_folders.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/page/page.h"
 #include "paceline/report/json_field.h"
@@ -20,12 +21,12 @@ using report::Json;
 using report::Table;
 
 // Returns the fields that a list shows for a run. Without a summary they come from its spec.
-Json listed(const store::RunFolder& run) {
-  const auto summary = report::read_summary(run);
+Json listed(const store::RunFolder& run, const store::RunFolder& results) {
+  const auto summary = report::read_summary(results);
   const Json known = summary ? *summary : Json::object();
   Json out;
   out["run"] = run.name();
-  out["path"] = run.path.string();
+  out["path"] = results.path.string();
   for (const char* name :
        {"exit", "mode", "policy", "model", "seed", "workers", "seconds", "batches", "samples",
         "test_accuracy", "seconds_to_target", "target_problem"}) {
@@ -82,7 +83,8 @@ int cmd_runs(const RunsArgs& args) {
   const auto folders = store::list_runs(args.dir);
   if (!folders) return launch::report_error(folders.error(), args.json);
   std::vector<Json> runs;
-  for (const store::RunFolder& run : *folders) runs.push_back(listed(run));
+  const ResultFolders results(args.dir);
+  for (const store::RunFolder& run : *folders) runs.push_back(listed(run, results.of(run)));
   if (args.json) {
     launch::print_json(Json(runs));
   } else if (runs.empty()) {
@@ -100,10 +102,11 @@ int cmd_report(const ReportArgs& args) {
   for (const std::string& name : args.runs) {
     const auto run = store::find_run(args.dir, name);
     if (!run) return launch::report_error(run.error(), args.json);
-    const auto summary = report::read_summary(*run);
+    const store::RunFolder results = ResultFolders(run->path.parent_path()).of(*run);
+    const auto summary = report::read_summary(results);
     if (!summary) return launch::report_error(summary.error(), args.json);
     summaries.push_back(*summary);
-    runs.push_back(report::read_run(*run));
+    runs.push_back(report::read_run(results));
   }
   if (auto ok = store::write_file(args.output, page::report_html(report::page_data(runs))); !ok) {
     return launch::report_error(ok.error(), args.json);

@@ -5,7 +5,9 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cli/result_folders.h"
 #include "paceline/launch/environment.h"
+#include "paceline/launch/resuming.h"
 
 namespace paceline::cli {
 
@@ -29,7 +31,9 @@ Result<NamedRun> NamedRun::find(const StatusArgs& args) {
   }
   auto folder = store::find_run(args.dir, args.run.empty() ? "latest" : args.run);
   if (!folder) return fail(folder.error());
-  run.folder_ = std::move(*folder);
+  const store::RunFolder results = ResultFolders(folder->path.parent_path()).of(*folder);
+  const report::Json map = launch::read_last_map(results);
+  run.folder_ = report::field(map, "has_ended") == true ? results : *folder;
   return run;
 }
 
@@ -52,8 +56,12 @@ Result<net::Identity> find_owner_key(const OwnerArgs& args, const NamedRun& run)
   // A run at an address refuses the latest run's key, unless it is that run.
   const auto folder = run.folder() ? *run.folder() : store::find_run(args.dir, "latest");
   std::error_code error;
-  if (folder && std::filesystem::exists(runtime::owner_key_file(*folder), error)) {
-    return runtime::read_owner_key(runtime::owner_key_file(*folder));
+  // On a shared disk, `latest` may be the folder of a later leader.
+  std::vector<store::RunFolder> places;
+  if (folder) places = store::folders_of_run(*folder).value_or(std::vector{*folder});
+  for (const store::RunFolder& place : places) {
+    const auto file = runtime::owner_key_file(place);
+    if (std::filesystem::exists(file, error)) return runtime::read_owner_key(file);
   }
   return fail(Code::Refused, "only the run's owner may do this, and this machine has no owner.key",
               cat("copy that file from the run's folder on the first machine, and add --key FILE, "

@@ -1,6 +1,7 @@
 """runs, status and report on folders as a run leaves them, or as a killed one does."""
 
 import json
+import shutil
 import os
 
 import pytest
@@ -78,6 +79,17 @@ def test_runs_counts_steps_in_lockstep(paceline, runs, mode, steps, batches):
     head, *rows = (line.split() for line in paceline("runs").out.splitlines())
     row = next(row for row in rows if "asp" in row[0])
     assert (row[head.index("steps")], row[head.index("batches")]) == (steps, batches)
+
+
+def test_a_run_has_the_summary_of_its_last_leader(paceline, runs):
+    name, leader = "20260103-000000-ssp-1", runs / "others/20260103-000001-ssp-1"
+    shutil.copytree(runs / name, leader)
+    (leader / "map.json").write_text('{"has_ended": true}')
+    (leader / "follows").write_text(name)
+    (leader / "summary.json").write_text(json.dumps(SUMMARY))
+    listed = paceline("runs", "--json").json[-1]
+    assert (listed["run"], listed["exit"]) == (name, "ok")
+    assert paceline("report", name).code == paceline("status", name).code == 0
 
 
 def test_no_runs_yet(paceline, refused, tmp_path):
