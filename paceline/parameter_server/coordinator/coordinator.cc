@@ -312,6 +312,10 @@ void Coordinator::end_if_no_worker_is_left() {
                             : options_.history.restores &&
                                   std::ranges::any_of(roster_.machines().all(), is_idle_leader);
   if (!roster_.all_ended() || may_wait) return;
+  // A leader that leaves has no workers either, and a worker of another host may be restarting.
+  const auto lives = [&](WorkerId id) { return !roster_.has_ended(id); };
+  if (options_.history.restores && std::ranges::any_of(roster_.machines().present_workers(), lives))
+    return;
   const Failure* const known = failures_.last_of_a_worker();
   const Failure& named = known != nullptr ? *known : *last_death_;
   end({failures_.exit_code(), cat("no worker is left; ", to_string(named.node), ": ", named.text)});
