@@ -15,13 +15,14 @@
 // lost report or a new leader needs no special case.
 namespace paceline::core::agent {
 
-// All agents of a run have the same options, except for the seed and the secret.
+// All agents of a run have the same options, except for `is_scheduled`, the seed and the secret.
 // store::agent_options() makes them from a RunSpec.
 struct Options {
   bool is_script = false;
   bool evaluates = false;
-  bool is_resumed = false;  // The run begins from a checkpoint, which only the first host has.
-  bool main_first = false;  // See Workers::has_turn().
+  bool is_resumed = false;    // The run begins from a checkpoint, which only the first host has.
+  bool main_first = false;    // See Workers::has_turn().
+  bool is_scheduled = false;  // A job scheduler has started this host. See eviction.h.
   Engine engine = Engine::ParameterServer;
   std::uint32_t servers = 1;
   std::uint32_t server_hosts = 1;

@@ -335,6 +335,48 @@ TEST(AgentTest, HostsAndTheirLeaderLeaveWithoutLosingAShard) {
   EXPECT_TRUE(rig.map(stays).stopping) << "the last host saves the model";
 }
 
+const Options kScheduled{.is_script = true, .is_scheduled = true, .engine = Engine::Lockstep};
+const Signalled kSigterm{ExitCode::Terminated, "SIGTERM"};
+
+TEST(AgentTest, AnEvictedFirstHostHandsOverEvenIfItsScriptExitsAtTheSignal) {
+  for (const std::uint32_t hosts : {2U, 3U}) {
+    Rig rig = training(hosts, kScheduled);
+    rig.give(0, kSigterm);
+    rig.say(0, worker(0), ScriptEnded{});
+    rig.end(0, worker(0), 0);
+    rig.run(10s);
+    EXPECT_EQ(exit_of(rig, 0), ExitCode::Terminated);
+    EXPECT_FALSE(rig.map(1).stopping);
+    EXPECT_NE(rig.map(1).leader, kFirstHost);
+    EXPECT_GE(rig.map(1).main_worker, 2U);
+  }
+}
+
+TEST(AgentTest, ACancelledJobStopsWithoutAHandoverInAnyOrderOfItsSignals) {
+  std::vector<HostId> order{0, 1, 2};
+  do {
+    Rig rig = training(3, kScheduled);
+    for (const HostId host : order) {
+      EXPECT_FALSE(rig.map(0).stopping);
+      rig.give(host, kSigterm);
+      rig.run(1s);
+    }
+    EXPECT_TRUE(rig.map(0).stopping);
+    EXPECT_EQ(rig.map(0).leader, kFirstHost);
+    EXPECT_EQ(rig.map(0).main_worker, 0U);
+  } while (std::ranges::next_permutation(order).found);
+}
+
+TEST(AgentTest, AScheduledRunStopsAtCtrlCOrIfItsFirstHostCannotHandOver) {
+  const auto stops = [](Rig rig, const Signalled& signal) {
+    rig.give(0, signal);
+    return rig.map(0).stopping.has_value();
+  };
+  EXPECT_TRUE(stops(training(3, kScheduled), kCtrlC));
+  EXPECT_TRUE(stops(training(3, {.is_scheduled = true, .trusts_all = false}), kSigterm));
+  EXPECT_TRUE(stops(Rig({.is_resumed = true, .is_scheduled = true}, 3), kSigterm));
+}
+
 TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
   Rig rig = training(3);
   rig.hosts[0].side = 1;

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/eviction.h"
 #include "paceline/cluster/hosts.h"
 
 namespace paceline::core::agent {
@@ -14,6 +15,13 @@ constexpr Duration kSameSignal = std::chrono::milliseconds(500);  // One Ctrl+C 
 constexpr Duration kScriptGrace = std::chrono::seconds(10);       // Time for a worker to leave.
 constexpr Duration kWritingCache = std::chrono::minutes(2);  // The same if it writes its model.
 constexpr Duration kQuietWait = std::chrono::seconds(2);     // Time in which most scripts exit.
+
+std::string minority_advice(const Options& options) {
+  if (options.is_scheduled) return cat(", for up to ", to_seconds(options.minority_timeout), " s");
+  return cat(
+      ". If they are gone, press Ctrl+C, and then `paceline ",
+      options.is_script ? "run --open --resume latest SCRIPT`" : "train --open --resume latest`");
+}
 
 }  // namespace
 
@@ -94,10 +102,8 @@ void Ending::watch_leader() {
     workers_.save_cache();
     turn.notify(
         cat("the run cannot be reached: half or more of the machines do not answer, and may "
-            "train on by themselves. This one saves the model and waits for them. If they "
-            "are gone, press Ctrl+C, and then `paceline ",
-            options.is_script ? "run --open --resume latest SCRIPT`"
-                              : "train --open --resume latest`"));
+            "train on by themselves. This one saves the model and waits for them",
+            minority_advice(options)));
   }
   if (!has_been_alone(options.minority_timeout)) return;
   const Error error{
@@ -105,7 +111,9 @@ void Ending::watch_leader() {
       cat("the run has not answered for ", fixed(to_seconds(turn.now - *alone_since_), 0),
           " s: this machine gives up"),
       "raise cluster.minority_timeout to wait longer"};
-  give_up({.exit_code = ExitCode::Failed, .error = error}, "the run cannot be reached");
+  // This host has not failed, and a scheduler should start it again.
+  const ExitCode code = options.is_scheduled ? ExitCode::Terminated : ExitCode::Failed;
+  give_up({.exit_code = code, .error = error}, "the run cannot be reached");
 }
 
 void Ending::give_up(Exit exit, const std::string& why) {
@@ -133,9 +141,14 @@ void Ending::consider_leaving() {
     return begin_to_leave(ExitCode::Failed, "the run's owner has removed this machine", false);
   }
   // The run needs this host until it has saved its model.
-  if (parts_.self == kFirstHost || map.stopping) return;
+  if (map.stopping) return;
+  const Options& options = parts_.options;
+  if (parts_.self == kFirstHost && (!signal_ || is_stop_by_owner(*signal_, map, options))) return;
   if (consensus_.is_leader() && successor_of(map, parts_.self) == nullptr) return;
   if (signal_) {
+    const bool may_be_cancelled =
+        may_be_eviction(*signal_, options) && !turn.has_come(signalled_ + options.election_timeout);
+    if (may_be_cancelled) return;
     turn.notify("this machine leaves the run; the others go on");
     return begin_to_leave(signal_->exit_code, "this machine leaves", true);
   }
@@ -147,7 +160,7 @@ void Ending::consider_leaving() {
   const bool waits = outcome == ExitCode::Ok || has_main_worker();
   if (waits && !turn.has_come(*idle_since_ + kScriptGrace)) return;
   // The exit code 0 would come too early, because the main script may yet be lost before it saves.
-  if (outcome == ExitCode::Ok && parts_.options.is_script && map.stage != Stage::New) {
+  if (outcome == ExitCode::Ok && options.is_script && map.stage != Stage::New) {
     if (!std::exchange(has_said_idle_, true))
       turn.notify("this machine's scripts have ended. It waits for the end of the run");
     return;

@@ -202,11 +202,14 @@ void choose_main_worker(ClusterMap& map, const Reports& reports) {
   }
 }
 
+bool can_take_over(const Host& host) {
+  return host.votes && host.presence == Presence::Active && !host.is_unfit &&
+         !host.offer.address.empty();
+}
+
 const Host* successor_of(const ClusterMap& map, HostId id) {
-  const auto found = std::ranges::find_if(map.hosts, [&](const Host& host) {
-    return host.id != id && host.votes && host.presence == Presence::Active && !host.is_unfit &&
-           !host.offer.address.empty();
-  });
+  const auto found = std::ranges::find_if(
+      map.hosts, [&](const Host& host) { return host.id != id && can_take_over(host); });
   return found == map.hosts.end() ? nullptr : &*found;
 }
 

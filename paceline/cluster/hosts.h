@@ -28,7 +28,9 @@ bool is_main_worker_lost(const ClusterMap& map, const Reports& reports);
 // Gives the main worker's task to another worker if it is lost for good.
 void choose_main_worker(ClusterMap& map, const Reports& reports);
 
-// Returns another host that could lead the run and hold its shards, or null.
+// Returns true if the host could lead the run and hold its shards.
+bool can_take_over(const Host& host);
+// Returns another host that can take over, or null.
 const Host* successor_of(const ClusterMap& map, HostId host);
 
 bool holds_a_shard(const ClusterMap& map, HostId host);

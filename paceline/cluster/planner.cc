@@ -7,6 +7,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/device_failures.h"
+#include "paceline/cluster/eviction.h"
 #include "paceline/cluster/hosts.h"
 #include "paceline/cluster/placement.h"
 #include "paceline/cluster/workers.h"
@@ -103,18 +104,14 @@ void Planner::learn(ClusterMap& map) const {
 void Planner::plan_stop(ClusterMap& map) {
   const std::optional<HostId> main = map.host_of(worker_node({map.main_worker}));
   const HostReport* report = main && parts_.options.is_script ? reports_.of(*main) : nullptr;
-  if (report != nullptr && report->script_end && !report->is_leaving) {
+  // The script of an evicted host may have got the signal too, and exited before its last step.
+  if (report != nullptr && report->script_end && !report->is_leaving && !report->stop) {
     // Ctrl+C in a script stops the run only on the owner's host.
     const RunEnd& end = *report->script_end;
     if (main == kFirstHost || !is_stop_request(end.exit_code)) request_stop(map, end);
   }
   if (const auto end = find_script_fault(map, reports_)) request_stop(map, *end);
-  report = reports_.of(kFirstHost);
-  if (report != nullptr && report->stop) request_stop(map, *report->stop);
-  report = reports_.of(parts_.self);
-  if (report != nullptr && report->stop && successor_of(map, parts_.self) == nullptr) {
-    request_stop(map, *report->stop);
-  }
+  if (const auto end = find_stop_signal(map, reports_, parts_.options)) request_stop(map, *end);
   if (!map.is_cut_short()) return;
   stopping_since_ = stopping_since_.value_or(parts_.turn.now);
   if (parts_.turn.has_come(*stopping_since_ + parts_.options.save_timeout + kAfterSaving)) {

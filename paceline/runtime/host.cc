@@ -48,8 +48,9 @@ agent::Signalled input_of(os::StopSignal signal) {
   return {ExitCode::Terminated, "the terminal is gone (SIGHUP)"};
 }
 
-agent::Options options_of_agent(const store::RunSpec& config, const net::Identity& identity) {
-  agent::Options options = store::agent_options(config);
+agent::Options options_of_agent(const HostOptions& host, const net::Identity& identity) {
+  agent::Options options = store::agent_options(host.config);
+  options.is_scheduled = host.is_scheduled;
   options.seed = draw_process_id();  // Hosts must not call their elections at the same time.
   options.secret = sha256_hex(identity.secret());
   return options;
@@ -169,7 +170,7 @@ Host::Host(const HostOptions& options, Membership membership, os::Signals& signa
                 membership_.owner.has_value()},
       files_(options.folder),
       children_({store::absolute_path(options.folder.path), files_.folder().link}),
-      agent_(options_of_agent(options.config, port().identity()), membership_.admission.self,
+      agent_(options_of_agent(options, port().identity()), membership_.admission.self,
              membership_.admission.map, now()),
       view_{membership_.admission.self,
             std::make_shared<const agent::ClusterMap>(membership_.admission.map),
@@ -575,7 +576,9 @@ HostResult Host::result() {
   files_.restore();
   if (const std::string news = files_.watch(); !news.empty()) notice(news);
   const store::RunFolder folder = files_.folder();
-  const bool has_led = exit_->has_led || membership_.owner.has_value();
+  const agent::Host* const self = view_.map->find(view_.self);
+  const bool has_left = self != nullptr && self->presence == agent::Presence::Leaving;
+  const bool has_led = exit_->has_led || (membership_.owner && !has_left);
   checkpoint_fetch_ = {};  // It writes into the same folder.
   // Only a complete run is certain to have saved a newer model than this host's workers had.
   const std::optional<agent::RunEnd>& end = agent_.latest_map().ended;

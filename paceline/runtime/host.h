@@ -42,6 +42,7 @@ struct HostOptions {
   std::string paceline;
   NewRun run = {};
   std::optional<Admission> admission = {};  // If set, the host joins, and ignores `run`.
+  bool is_scheduled = false;                // See core::agent::Options.
   int supervisor = 0;  // Process of os::supervised() with which the host ends, or 0.
   std::chrono::steady_clock::time_point began;
   std::function<void(const std::string&, core::Topic)> on_notice;  // Shows a text to the user.
@@ -69,7 +70,7 @@ struct HostResult {
   store::RunFolder folder;              // Present place of the run's folder.
   std::uint32_t servers = 0;            // Number of servers at the end.
   report::Json status = {};             // Status of the last frame.
-  // This host led at the end, or is the first one. It writes the summary.
+  // This host led at the end, or is the first one and has not left. It writes the summary.
   bool has_led = false;
   bool has_finished = false;               // See core::agent::Exit.
   bool is_script_cut_short = false;        // The same.
@@ -82,7 +83,7 @@ struct HostResult {
 //
 // On the first host each of stop_signals() ends the run after its model is saved. Other hosts leave
 // the run. A second SIGINT ends the host at once. Signals that were ignored when this program
-// started stay ignored.
+// started stay ignored. Under a job scheduler, see cluster/eviction.h.
 //
 // The caller must have no other children, and its other threads must block all signals.
 HostResult run_host(HostOptions options);

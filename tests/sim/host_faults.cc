@@ -93,7 +93,8 @@ void HostFaults::inject(const HostFault& fault) {
     checker_.see_trouble(site, world_.now() + fault.length);
     return hosts_.freeze(site, fault.length);
   }
-  if (fault.kind == Leave && site == 0) return;  // That would stop the run.
+  const bool stops_the_run = fault.kind == Leave && site == 0 && !scenario_.agent.is_scheduled;
+  if (stops_the_run) return;
   if (!can_lose(site)) {
     if (!fault.is_ruthless) return;
     checker_.see_lost_majority();

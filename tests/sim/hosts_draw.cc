@@ -30,6 +30,8 @@ class HostsDrawer {
       if (one_in(5)) draw_fault(kind);
     }
     for (std::uint64_t n = some(4); n > 0; --n) draw_kill();
+    scenario_.agent.is_scheduled = one_in(3);
+    if (scenario_.agent.is_scheduled) draw_fault(HostFault::Kind::Leave);
     fit_quorum();
   }
 

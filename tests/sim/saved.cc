@@ -51,7 +51,7 @@ PACELINE_STRUCT(core::lockstep::Options, workers, seed, merges, merge_steps, for
                 must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
 PACELINE_STRUCT(core::agent::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,
                 election_timeout, lost_after, minority_timeout, server_timeout, join_timeout,
-                rejoin_timeout)
+                rejoin_timeout, is_scheduled)
 PACELINE_STRUCT(Exponential, mean, min)
 PACELINE_STRUCT(SlowPhase, factor, from, until)
 PACELINE_STRUCT(Straggler, probability, factor)

@@ -1,0 +1,34 @@
+#include "paceline/cluster/eviction.h"
+
+#include <algorithm>
+
+#include "paceline/cluster/hosts.h"
+
+namespace paceline::core::agent {
+
+bool may_be_eviction(const RunEnd& signal, const Options& options) {
+  return options.is_scheduled && signal.exit_code == ExitCode::Terminated;
+}
+
+// Until a resumed run trains, only the first host has its checkpoint.
+bool is_stop_by_owner(const RunEnd& signal, const ClusterMap& map, const Options& options) {
+  return !may_be_eviction(signal, options) || (options.is_resumed && map.stage == Stage::New);
+}
+
+std::optional<RunEnd> find_stop_signal(const ClusterMap& map, const Reports& reports,
+                                       const Options& options) {
+  const auto signal_of = [&](HostId host) {
+    const HostReport* const report = reports.of(host);
+    return report != nullptr ? report->stop : std::nullopt;
+  };
+  if (auto first = signal_of(kFirstHost); first && is_stop_by_owner(*first, map, options))
+    return first;
+  const auto could_go_on = [&](const Host& host) {
+    const std::optional<RunEnd> signal = signal_of(host.id);
+    return host.id != map.leader && can_take_over(host) &&
+           !(signal && may_be_eviction(*signal, options));
+  };
+  return std::ranges::any_of(map.hosts, could_go_on) ? std::nullopt : signal_of(map.leader);
+}
+
+}  // namespace paceline::core::agent
