@@ -19,6 +19,7 @@
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
 #include "paceline/launch/script_files.h"
+#include "paceline/launch/slurm_batch.h"
 #include "paceline/net/address.h"
 #include "paceline/os/cores.h"
 #include "paceline/os/file.h"
@@ -207,6 +208,7 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
        .paceline = os::program_folder() + "/paceline",
        .run = hosting.run,
        .admission = std::move(hosting.admission),
+       .is_scheduled = hosting.is_scheduled,
        .supervisor = session.supervisor,
        .began = session.began,
        .on_notice = notify_about,
@@ -414,6 +416,20 @@ ExitCode leave_job(JobFolder& job, const std::string& run, const HostResult& res
   return ExitCode::Terminated;
 }
 
+// Only a job with --resume auto may start again, because any other would train from scratch.
+void end_orphaned_job(const Hosting& hosting, const HostResult& result) {
+  // The main script may outlast the leader.
+  const bool awaits_script = hosting.config.is_script() && result.exit_code == ExitCode::Ok;
+  const bool is_last = awaits_script ? result.has_finished : result.has_led;
+  if (!hosting.job) {
+    if (is_last) cancel_batch_job();
+  } else if (hosting.job->is_finished()) {
+    if (is_last) requeue_batch_job();
+  } else if (hosting.job->outlives_other_hosts() && !hosting.job->is_finished()) {
+    cancel_batch_job();
+  }
+}
+
 int run_planned(Hosting hosting, const Session& session) {
   if (hosting.job && hosting.job->is_finished()) {
     notify(cat("this job has finished. To train again, give another --job NAME, or delete ",
@@ -445,6 +461,7 @@ int run_planned(Hosting hosting, const Session& session) {
   const ExitCode code =
       hosting.job ? leave_job(*hosting.job, run, result, session.supervisor) : result.exit_code;
   if (code == ExitCode::Ok && !hosting.last_notice.empty()) notify(hosting.last_notice);
+  if (hosting.is_scheduled && has_lost_batch_host()) end_orphaned_job(hosting, result);
   return to_int(code);
 }
 

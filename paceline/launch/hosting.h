@@ -38,6 +38,7 @@ struct Hosting {
   std::string report = {};              // File for a copy of the report.
   bool json = false;
   bool verbose = false;
+  bool is_scheduled = false;   // See core::agent::Options.
   bool shares_output = false;  // The scheduler merges it with that of another process.
   std::set<std::string> compared_machines = {};  // See Election.
   std::string policy_words = {};                 // See RunArgs.

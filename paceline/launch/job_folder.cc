@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/os/events.h"
+#include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/run_folder.h"
@@ -74,6 +75,15 @@ bool JobFolder::has_other_hosts() {
     return store::is_missing(host.first) || now - host.second.since > lost_after_;
   });
   return !others_.empty();
+}
+
+bool JobFolder::outlives_other_hosts() {
+  const auto deadline = std::chrono::steady_clock::now() + 2 * lost_after_;
+  while (has_other_hosts()) {
+    if (std::chrono::steady_clock::now() > deadline) return false;
+    if (os::await_stop_signal(std::chrono::milliseconds(250))) return false;
+  }
+  return true;
 }
 
 Result<std::vector<net::JoinToken>> JobFolder::keys() const {

@@ -48,6 +48,8 @@ class JobFolder {
   bool is_finished() const;
   Result<std::string> newest_run() const;  // Code::NotFound before the first run.
   bool has_other_hosts();
+  // Waits until the other hosts have left or count as dead. Returns false if one of them stays.
+  bool outlives_other_hosts();
   // Returns the keys of the hosts that has_other_hosts() has seen alive.
   Result<std::vector<net::JoinToken>> keys() const;
 

@@ -120,6 +120,11 @@ Result<std::shared_ptr<JobFolder>> open_job(const RunArgs& args, const Workload&
               "give each training its own --job NAME", "--resume auto");
 }
 
+// Returns true if a scheduler such as Kubernetes starts and replaces each process by itself.
+bool is_replaced_singly(const RunArgs& args, const JobScheduler& scheduler) {
+  return scheduler.size == 1 && !args.job.empty() && variable(kInvitationVariable).empty();
+}
+
 Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const Workload& workload,
                               const JobFolder& job) {
   const auto run = job.newest_run();
@@ -141,7 +146,13 @@ Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const
                     : "the job has no checkpoint yet, and starts from scratch");
   }
   // Restarted hosts cannot join a minority, and no new run begins while it waits.
-  args.set.insert(args.set.begin(), "cluster.minority_timeout=300");
+  double minority_timeout = 300;
+  if (is_replaced_singly(args, scheduler)) {
+    minority_timeout = 2 * with_own_setting(args, "cluster.lost_after").cluster.lost_after;
+    // The job has made its first step, and the cluster may have lost machines since.
+    if (!args.resume.empty()) args.set.emplace_back("cluster.min_machines=1");
+  }
+  args.set.insert(args.set.begin(), cat("cluster.minority_timeout=", minority_timeout));
   return plan_first(args, scheduler, workload);
 }
 
@@ -158,7 +169,11 @@ Result<Hosting> plan_job(const RunArgs& args, const JobScheduler& scheduler,
     const bool may_join = begins && !*begins && !job.is_finished();
     return may_join ? job.keys() : fail(Code::Cancelled, "the job has no run to join");
   };
-  auto hosting = plan_other(scheduler, workload, session, {find});
+  Workload joiner = workload;  // plan_next_run() may have lowered the run's minimum.
+  std::erase_if(joiner.joining.set, [](const std::string& setting) {
+    return setting.starts_with("cluster.min_machines");
+  });
+  auto hosting = plan_other(scheduler, joiner, session, {find});
   if (!begins) return fail(begins.error());
   if (*begins) hosting = plan_next_run(args, scheduler, workload, job);
   if (job.is_finished()) hosting = Hosting{};
@@ -194,6 +209,7 @@ Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkl
   hosting->verbose = args.verbose;
   hosting->policy_words = args.policy_words.value;
   hosting->compared_machines = election.machines;
+  hosting->is_scheduled = scheduler.size > 1 || is_replaced_singly(args, scheduler);
   hosting->shares_output = scheduler.name == "torchrun" ? scheduler.local > 0 : scheduler.size > 1;
   if (scheduler.name == "torchrun" && !scheduler.has_one_machine() && scheduler.local == 0) {
     hosting->last_notice =

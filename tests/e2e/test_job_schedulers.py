@@ -276,6 +276,56 @@ def test_slurm_requeues_a_job_with_unequal_nodes(tmp_path, slurm):
     jobs.check_weights(tmp_path)
 
 
+@pytest.fixture
+def slurm_on_hosts(tmp_path, hosts):
+    """Host 0 is the controller, and the others are nodes. Returns a function that runs a command of Slurm."""
+    folder = tmp_path / "slurm"
+    (folder / "state").mkdir(parents=True)
+    numbers = range(len(hosts.names))
+    (folder / "hosts").write_text("".join(f"{hosts.address(i)} n{i}\n" for i in numbers))
+    config = SLURM.format(host="n0", folder=folder, ports=[6817], nodes=f"NodeName=n[1-{numbers[-1]}] CPUs=16")
+    (folder / "slurm.conf").write_text(config.replace("(127.0.0.1)", "") + "SlurmdTimeout=20\n")
+    (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # A host does not see /sys/fs/cgroup.
+    variables = environment(SLURM_CONF=str(folder / "slurm.conf"), PYTHONPATH=jobs.PATH)
+    variables["PATH"] = f"{BIN}:{variables['PATH']}:/usr/sbin"
+    named = ["unshare", "--uts", "sh", "-ec", f'hostname $0; mount --bind {folder}/hosts /etc/hosts; exec "$@"']
+    for i in numbers:
+        hosts.start(i, folder / f"spool.n{i}", *named, f"n{i}", "slurmd" if i else "slurmctld", "-D", **variables)
+
+    def ask(*command):
+        return hosts.run(0, *named, "n0", *command, cwd=tmp_path, env=variables).stdout.strip()
+
+    wait_for("the nodes", lambda: ask("sinfo", "-h", "-o", "%T") == "idle")
+    return ask
+
+
+@pytest.mark.full
+@pytest.mark.nightly
+@pytest.mark.parametrize("hosts", [4], indirect=True)
+@pytest.mark.parametrize("end", ["COMPLETED", "CANCELLED"])
+def test_a_batch_job_ends_after_its_first_node_loses_power(tmp_path, hosts, slurm_on_hosts, end):
+    """The cluster has no spare node. The training finishes, or the user stops it."""
+    ask, log = slurm_on_hosts, tmp_path / "log"
+    (tmp_path / "train.py").write_text(jobs.SCRIPT)
+    ask("sbatch", "-o", log, ROOT / "examples/slurm.sbatch", *jobs.OPTIONS, "--split-batches=on", "train.py")
+    try:
+        jobs.wait_for_epochs(tmp_path)
+        hosts.power_off(1)
+        wait_for("a new leader", lambda: "leads the run from now on" in log.read_text())
+        jobs.wait_for_epochs(tmp_path)
+        if end == "COMPLETED":
+            wait_for("Slurm to drop the node", lambda: ask("squeue", "-h", "-o", "%N") == "n[2-3]")
+            (tmp_path / "enough").touch()
+        else:
+            ask("paceline", "stop")
+        wait_for("the job's end", lambda: ask("squeue", "-h", "--states=all", "-o", "%T") == end)
+    finally:
+        print(log.read_text())
+    assert "paceline: steps: " in log.read_text() and "no summary" not in ask("paceline", "runs")
+    if end == "COMPLETED":
+        jobs.check_weights(tmp_path)
+
+
 @pytest.mark.full
 def test_train_forms_one_run_under_slurm_and_loses_its_first_node(tmp_path, slurm):
     train = launched_models.command(tmp_path, "-np", "1", "--resume", "auto")
