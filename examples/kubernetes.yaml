@@ -6,12 +6,13 @@
 #
 # `kubectl get secret paceline -o jsonpath='{.data.dashboard}' | base64 -d` prints TOKEN.
 # The last manifest is for Prometheus.
-# Tests check the schemas, and run the Job's command on simulated hosts. The manifests are untested on a real cluster.
+# The Job is tested on a one-node Kubernetes 1.34, without GPUs or a network file system. It needs 1.29 or newer.
 #
 # The pods find each other through the volume, and the model is saved there, in runs/latest. The volume must preserve
 # file ownership. If it squashes root, set runAsUser. The log of the pod that starts a run shows the join token.
 #
-# The image must contain Python, PyTorch, Paceline's wheel, your script and its data.
+# The image must contain Python, PyTorch, Paceline's wheel, your script and its data. The volume is the working
+# directory, so the script's output files outlast the pods. Name the files of the image by absolute paths.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -30,7 +31,7 @@ spec:
   completionMode: Indexed
   completions: 3  # Keep both values at or above --min-machines.
   parallelism: 3
-  backoffLimit: 12
+  backoffLimitPerIndex: 4  # With one limit for the Job, each eviction would double the delay of all replacements.
   podFailurePolicy:  # Evictions and stopped runs do not count as failures.
     rules:
       - action: Ignore
@@ -49,12 +50,19 @@ spec:
       restartPolicy: Never
       enableServiceLinks: false  # Service links would set variables that start with PACELINE_.
       terminationGracePeriodSeconds: 120  # Time to save the model.
+      topologySpreadConstraints:  # The loss of one node should leave a majority of the pods.
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              run: paceline
       containers:
         - name: train
           image: registry.example.com/train:1
           command: [paceline, run, --open, --resume, auto, --job, $(JOB), --min-machines, "3", --dashboard, "0.0.0.0:9090"]
-          args: [train.py]
-          workingDir: /train
+          args: [/train/train.py]
+          workingDir: /work
           env:
             - name: JOB  # With a fixed value, a Job also resumes if you delete and reapply it.
               valueFrom:
@@ -87,7 +95,7 @@ spec:
               nvidia.com/gpu: "1"
           volumeMounts:
             - name: runs
-              mountPath: /train/runs
+              mountPath: /work
             - name: shared-memory
               mountPath: /dev/shm
       volumes:

@@ -488,9 +488,11 @@ def mark_repetitions_as_full(items):
 
 def deselect_forbidden_hosts(config, items):
     """Leaves out the tests of several hosts where the system forbids them. In CI they fail instead."""
+    forbidden = set() if os.geteuid() == 0 else {"kubernetes"}  # A kubelet needs root, also in CI.
     if "CI" not in os.environ and not is_permitted():
-        config.hook.pytest_deselected(items=[item for item in items if "hosts" in item.fixturenames])
-        items[:] = [item for item in items if "hosts" not in item.fixturenames]
+        forbidden = {"hosts", "kubernetes"}
+    config.hook.pytest_deselected(items=[item for item in items if forbidden.intersection(item.fixturenames)])
+    items[:] = [item for item in items if forbidden.isdisjoint(item.fixturenames)]
 
 
 def describe_run(folder):

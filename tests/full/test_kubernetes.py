@@ -1,17 +1,21 @@
-"""The manifests in examples/ are valid, and their Job survives evictions."""
+"""The manifests in examples/ are valid, and their Job survives evictions on a real Kubernetes."""
 
 import json
-import re
 import subprocess
+import sys
 
 import jobs
 import kubernetes_validate
 import pytest
+import torch
 import yaml
-from conftest import BIN, ROOT, wait_for
-from hosts import ENVIRONMENT
+from conftest import BIN, BUILD, DEADLINE, ROOT, wait_for
 
 pytestmark = pytest.mark.full
+
+VENV = (ROOT / ".venv").resolve()
+# Like most scripts, it saves into its working directory.
+SCRIPT = jobs.SCRIPT.replace("Path(__file__).parent", "Path.cwd()") + 'torch.save(model.state_dict(), "model.pt")'
 
 
 def test_the_manifests_fit_the_schemas_of_kubernetes_and_prometheus(tmp_path):
@@ -25,61 +29,133 @@ def test_the_manifests_fit_the_schemas_of_kubernetes_and_prometheus(tmp_path):
     )
 
 
-def test_any_pod_may_be_evicted(tmp_path, hosts):
-    """The test plays the Job's controller. Host i runs the pod with index i."""
-    _, job, *_ = yaml.safe_load_all((ROOT / "examples/kubernetes.yaml").read_text())
-    (container,) = job["spec"]["template"]["spec"]["containers"]
-    variables = {entry["name"]: entry.get("value", f"{entry['name']}-0123456789") for entry in container["env"]}
-    command = [re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], word) for word in container["command"]]
-    command += [*jobs.OPTIONS, "--set", "cluster.lost_after=6", *container["args"]]
-    variables |= {"PATH": f"{BIN}:{ENVIRONMENT['PATH']}", "PYTHONPATH": jobs.PATH}
-    (tmp_path / "train.py").write_text(jobs.SCRIPT)
-    everybody, pods, runs = range(job["spec"]["parallelism"]), {}, tmp_path / "runs"
+class Cluster:
+    """The cluster of kubernetes.sh. `volume` is the Job's volume."""
 
-    def start(*indices):
-        for i in indices:
-            pods[i] = hosts.start(
-                i, tmp_path / str(i), "env", "-C", tmp_path, *command, JOB_COMPLETION_INDEX=str(i), **variables
-            )
+    def __init__(self, folder, pid):
+        self.volume = folder / "volume"
+        self._folder = folder
+        self._enter = ["nsenter", f"--target={pid}", "--net", "--mount", "env", f"HOME={folder}"]
 
-    def log(i):
-        return (tmp_path / str(i) / "err").read_text()
+    def kubectl(self, *words, text=None):
+        command = [*self._enter, VENV / "kubernetes/bin/kubectl", f"--kubeconfig={self._folder}/kubeconfig", *words]
+        return subprocess.check_output(command, input=text, text=True, timeout=DEADLINE)
 
-    def exit_codes():
-        wait_for("the end of all pods", lambda: all(pod.poll() is not None for pod in pods.values()))
-        print(*map(log, pods), sep="---\n")
-        return {pod.returncode for pod in pods.values()}
+    def running_pods(self):
+        """Returns the pods' names by their hostnames."""
+        pods = json.loads(self.kubectl("get", "pods", "--field-selector=status.phase=Running", "-o", "json"))
+        return {pod["spec"]["hostname"]: pod["metadata"]["name"] for pod in pods["items"]}
 
-    # The pods start at once, and one of them begins the run. Its eviction stops the run, so all pods must start again.
-    start(*everybody)
-    jobs.wait_for_epochs(tmp_path)
-    (first,) = (i for i in everybody if "joined the run" not in log(i))
-    pods[first].terminate()
-    assert exit_codes() == {143}
+    def evict(self, pod):
+        """Does what `kubectl drain` does."""
+        eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+        self.kubectl("create", f"--raw=/api/v1/namespaces/default/pods/{pod}/eviction", "-f", "-", text=eviction)
+        self.kubectl("wait", "--for=delete", f"--timeout={DEADLINE}s", f"pod/{pod}")
 
-    # Pod 0 begins the next run, and dies. Another pod leads, and the new pod 0 joins it.
-    start(0)
-    wait_for("the second run", lambda: "the job goes on from" in log(0))
-    start(*everybody[1:])
-    jobs.wait_for_epochs(tmp_path)
-    hosts.kill(0)
-    start(0)
-    wait_for("the new pod 0", lambda: "joined the run" in log(0))
-    wait_for("the new leader's folder", lambda: (runs / "latest").resolve().parent.name == "others")
-    jobs.wait_for_epochs(tmp_path)
+    def kill(self, *pods):
+        for pod in json.loads(self.kubectl("get", "pods", *pods, "-o", "json"))["items"]:
+            container = pod["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
+            kill = [VENV / "containerd/usr/bin/ctr", "--namespace=k8s.io", "tasks", "kill", "--signal=KILL", container]
+            subprocess.run([*self._enter, *kill], check=True)
 
-    # All pods are evicted. The newest checkpoint is not in the folder of the pod that began the run.
-    for pod in pods.values():
-        pod.terminate()
-    assert exit_codes() == {143}
-    start(*everybody)
-    jobs.wait_for_epochs(tmp_path)
-    (tmp_path / "enough").touch()
-    assert exit_codes() == {0}
-    assert json.loads((max(runs.glob("2*")) / "summary.json").read_text())["resumed"].startswith("runs/others/")
-    jobs.check_weights(tmp_path)
+    def set_gpus(self, count):
+        status = {part: {"nvidia.com/gpu": str(count)} for part in ("capacity", "allocatable")}
+        self.kubectl("patch", "node", "node", "--subresource=status", "-p", json.dumps({"status": status}))
 
-    files = {path: path.lstat().st_mtime_ns for path in runs.rglob("*")}
-    start(*everybody)
-    assert exit_codes() == {0}
-    assert files == {path: path.lstat().st_mtime_ns for path in runs.rglob("*")}
+    def status(self):
+        command = [*self._enter, BIN / "paceline", "status", "--json", self.volume / "runs/latest"]
+        return json.loads(subprocess.run(command, capture_output=True).stdout)
+
+    def wait_for_training(self, machines):
+        """Returns the hostname of the leader."""
+
+        def leader():
+            voters = [host for host in self.status().get("hosts", []) if host["votes"]]
+            return len(voters) == machines and next((host["name"] for host in voters if host["leader"]), None)
+
+        wait_for(f"a run of {machines} pods", leader)
+        jobs.wait_for_epochs(self.volume)
+        return wait_for("the leader", leader)
+
+
+@pytest.fixture
+def kubernetes(tmp_path):
+    subprocess.run([ROOT / "tools/setup", "kubernetes"], check=True)
+    image = tmp_path / "train"
+    for folder in [tmp_path / "volume", image / "train", image / "etc", image / "tmp"]:
+        folder.mkdir(parents=True)
+    for name in ["bin", "lib", "lib64"]:
+        (image / name).symlink_to(f"usr/{name}")
+    (image / "etc/passwd").write_text("root:x:0:0::/root:/bin/sh\n")
+    (image / "train/train.py").write_text(SCRIPT)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([ROOT / "tests/full/kubernetes.sh"], cwd=tmp_path, **pipes) as process:
+        assert process.stdout.readline() == b"ready\n"
+        yield Cluster(tmp_path, process.pid)
+        for log in tmp_path.glob("private/var/log/pods/*/train/*.log"):
+            print(log, log.read_text(), sep="\n")
+
+
+def manifests_for(volume):
+    """Returns the example with a volume. The pods mount this machine's Python and Paceline, so the image is small."""
+    claim, job, *others = yaml.safe_load_all((ROOT / "examples/kubernetes.yaml").read_text())
+    pod = job["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    container["command"] += [*jobs.OPTIONS, "--split-batches=on", "--set=cluster.lost_after=8"]
+    container["resources"]["requests"] = {"cpu": "100m", "memory": "100Mi"}
+    # With a fixed JOB, the Job resumes after it is deleted.
+    variables = {"JOB": "a", "PATH": f"{BIN}:{VENV}/bin:/usr/bin", "PYTHONPATH": jobs.PATH, "OMP_NUM_THREADS": "1"}
+    container["env"] = [entry for entry in container["env"] if entry["name"] not in variables]
+    container["env"] += [{"name": name, "value": value} for name, value in variables.items()]
+    for i, path in enumerate(sorted({"/usr", sys.base_prefix, *map(str, [ROOT, BUILD, VENV])})):
+        pod["volumes"].append({"name": f"host{i}", "hostPath": {"path": path}})
+        container["volumeMounts"].append({"name": f"host{i}", "mountPath": path, "readOnly": True})
+    spec = {"accessModes": ["ReadWriteMany"], "capacity": {"storage": "10Gi"}, "hostPath": {"path": str(volume)}}
+    persistent = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "runs"}, "spec": spec}
+    return yaml.safe_dump_all([persistent, claim, job, *others])
+
+
+@pytest.mark.nightly
+def test_a_job_survives_evictions_kills_and_its_deletion(kubernetes):
+    cluster = kubernetes
+
+    def runs():
+        command = [BIN / "paceline", "runs", "--json"]
+        return [run["exit"] for run in json.loads(subprocess.check_output(command, cwd=cluster.volume))]
+
+    cluster.set_gpus(3)
+    cluster.kubectl("create", "secret", "generic", "paceline", f"--from-literal=dashboard={'5' * 32}")
+    cluster.kubectl("apply", "-f", "-", text=manifests_for(cluster.volume))
+
+    # The first pod is evicted, and later a follower. No replacement can start on the cordoned node.
+    for evicts_leader in (True, False):
+        leader = cluster.wait_for_training(machines=3)
+        pods = cluster.running_pods()
+        cluster.kubectl("cordon", "node")
+        cluster.evict(pods.pop(leader if evicts_leader else min(pods.keys() - {leader})))
+        cluster.wait_for_training(machines=2)
+        assert cluster.running_pods() == pods and runs() == [None]
+        cluster.kubectl("uncordon", "node")
+
+    # Deleting the Job saves and stops the run. It resumes with fewer pods than --min-machines.
+    cluster.wait_for_training(machines=3)
+    cluster.kubectl("delete", "job", "paceline", "--cascade=foreground")
+    assert runs() == ["terminated"] and (cluster.volume / "runs/latest/checkpoints/last.safetensors").exists()
+    cluster.set_gpus(2)
+    cluster.kubectl("apply", "-f", "-", text=manifests_for(cluster.volume))
+    cluster.wait_for_training(machines=2)
+    cluster.set_gpus(3)
+
+    # The last pod has no majority, so it saves its model and makes way for a new run.
+    wait_for("three replicas", lambda: sum(worker["steps"] > 0 for worker in cluster.status().get("workers", [])) == 3)
+    pods = cluster.running_pods()
+    cluster.kill(pods.pop(cluster.wait_for_training(machines=3)), pods.popitem()[1])
+    wait_for("the third run", lambda: len(runs()) == 3)
+    cluster.wait_for_training(machines=3)
+    assert jobs.epochs(cluster.volume) == sorted(jobs.epochs(cluster.volume)), "the job has never rolled back"
+
+    (cluster.volume / "enough").touch()
+    cluster.kubectl("wait", "--for=condition=Complete", f"--timeout={DEADLINE}s", "job/paceline")
+    (cluster.volume / "train.py").write_text(jobs.SCRIPT)
+    jobs.check_weights(cluster.volume)
+    torch.testing.assert_close(torch.load(cluster.volume / "model.pt"), torch.load(cluster.volume / "alone.pt"))
