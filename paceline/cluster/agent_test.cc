@@ -367,6 +367,15 @@ TEST(AgentTest, ACancelledJobStopsWithoutAHandoverInAnyOrderOfItsSignals) {
   } while (std::ranges::next_permutation(order).found);
 }
 
+TEST(AgentTest, ACancelledJobStopsAlthoughAHostHasJustDied) {
+  Rig rig = training(3, kScheduled);
+  rig.hosts[2].side = 1;
+  rig.run(1s);
+  for (const HostId host : {0U, 1U}) rig.give(host, kSigterm);
+  rig.run(3s);
+  EXPECT_TRUE(rig.map(0).stopping);
+}
+
 TEST(AgentTest, AScheduledRunStopsAtCtrlCOrIfItsFirstHostCannotHandOver) {
   const auto stops = [](Rig rig, const Signalled& signal) {
     rig.give(0, signal);

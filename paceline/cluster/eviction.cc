@@ -15,7 +15,7 @@ bool is_stop_by_owner(const RunEnd& signal, const ClusterMap& map, const Options
   return !may_be_eviction(signal, options) || (options.is_resumed && map.stage == Stage::New);
 }
 
-std::optional<RunEnd> find_stop_signal(const ClusterMap& map, const Reports& reports,
+std::optional<RunEnd> find_stop_signal(const ClusterMap& map, Reports& reports,
                                        const Options& options) {
   const auto signal_of = [&](HostId host) {
     const HostReport* const report = reports.of(host);
@@ -23,9 +23,12 @@ std::optional<RunEnd> find_stop_signal(const ClusterMap& map, const Reports& rep
   };
   if (auto first = signal_of(kFirstHost); first && is_stop_by_owner(*first, map, options))
     return first;
+  if (!signal_of(map.leader)) return std::nullopt;
+  // A host that has just died is still in the map, and reports no signal.
   const auto could_go_on = [&](const Host& host) {
     const std::optional<RunEnd> signal = signal_of(host.id);
     return host.id != map.leader && can_take_over(host) &&
+           !reports.has_been_silent(host.id, options.election_timeout) &&
            !(signal && may_be_eviction(*signal, options));
   };
   return std::ranges::any_of(map.hosts, could_go_on) ? std::nullopt : signal_of(map.leader);

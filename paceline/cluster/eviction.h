@@ -17,7 +17,7 @@ bool may_be_eviction(const RunEnd& signal, const Options& options);
 bool is_stop_by_owner(const RunEnd& signal, const ClusterMap& map, const Options& options);
 
 // Returns the signal that stops the whole run, if the hosts have reported one.
-std::optional<RunEnd> find_stop_signal(const ClusterMap& map, const Reports& reports,
+std::optional<RunEnd> find_stop_signal(const ClusterMap& map, Reports& reports,
                                        const Options& options);
 
 }  // namespace paceline::core::agent

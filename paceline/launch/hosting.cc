@@ -422,7 +422,9 @@ void end_orphaned_job(const Hosting& hosting, const HostResult& result) {
   const bool awaits_script = hosting.config.is_script() && result.exit_code == ExitCode::Ok;
   const bool is_last = awaits_script ? result.has_finished : result.has_led;
   if (!hosting.job) {
-    if (is_last) cancel_batch_job();
+    // A leader that was cut off gives up, while the other hosts may still train.
+    const bool was_cut_off = result.error && result.exit_code == ExitCode::Terminated;
+    if (is_last && !was_cut_off) cancel_batch_job();
   } else if (hosting.job->is_finished()) {
     if (is_last) requeue_batch_job();
   } else if (hosting.job->outlives_other_hosts() && !hosting.job->is_finished()) {
