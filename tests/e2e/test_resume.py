@@ -5,7 +5,7 @@ import random
 import signal
 
 import pytest
-from conftest import HELD, run_script, send, wait_for
+from conftest import HELD, NO_TAKEOVER, run_script, send, wait_for
 
 MOMENTUM = {"optimizer__momentum": 0.9, "optimizer__schedule__name": "cosine"}
 
@@ -106,6 +106,7 @@ def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     options = [
         "--sync",
         "elastic_bsp",
+        *NO_TAKEOVER,
         "--step-floor-ms",
         5,
         "--set",

@@ -387,7 +387,7 @@ void Training::take_over_from_late_workers() {
 
 // The worker leaves only the policy. It keeps its incarnation, so it needs just one pull to return.
 void Training::take_over(WorkerId id) {
-  out_.log(Level::Info, cat("worker ", id, " is late; the others take its ", options_.unit()));
+  out_.log(Level::Info, cat("worker ", id, " is late; the others take over its ", options_.unit()));
   deadlines_.missed(id);
   metrics_.begin_stall(id);
   protocol::Decide decide;

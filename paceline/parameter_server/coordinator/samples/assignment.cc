@@ -196,7 +196,9 @@ class PartsOnDemand : public EqualParts {
 // mean gradient is then less than two steps late (docs/explanation/learning.md).
 class StepsOnDemand final : public PartsOnDemand {
  public:
-  using PartsOnDemand::PartsOnDemand;
+  StepsOnDemand(const Roster& roster, const WorkerSlots& slots, const RunStats& stats,
+                Ledger& ledger)
+      : PartsOnDemand(roster, stats, ledger), slots_(slots) {}
 
   void hold_back(std::vector<PendingPush>& pushes) override {
     std::ranges::sort(pushes, {}, [](const PendingPush& push) { return push.first.begin; });
@@ -245,10 +247,14 @@ class StepsOnDemand final : public PartsOnDemand {
     return roster_.split().parts(std::max(roster_.ready_count(), 1U) - 1);
   }
 
+  // A late worker has nothing in flight, so it must not shrink the updates of the others.
   std::uint64_t superstep_size() const override {
-    return std::max<std::uint64_t>(roster_.ready_count(), 1) * step_size() / usual_parts();
+    const std::uint64_t ready = roster_.ready_count();
+    const std::uint64_t late = std::min<std::uint64_t>(slots_.count(SlotState::Cancelled), ready);
+    return std::max((ready - late) * step_size() / usual_parts(), step_size());
   }
 
+  const WorkerSlots& slots_;
   std::deque<PendingPush> held_;  // Empty between two decisions.
   double usual_norm_ = 0;         // Moving average. A new coordinator resets it.
   double norms_ = 0;              // Pushes in that average.
@@ -348,7 +354,7 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
   }
   const bool is_script = options.stream_unit == StreamUnit::Batches;
   if (is_script && strategy.policy().is_asynchronous())
-    return std::make_unique<StepsOnDemand>(roster, stats, ledger);
+    return std::make_unique<StepsOnDemand>(roster, slots, stats, ledger);
   if (!split.is_split())
     return std::make_unique<WholeBatches>(options.batch_size, strategy, roster, slots, ledger);
   if (strategy.policy().applies_whole_supersteps())
