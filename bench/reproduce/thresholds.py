@@ -153,8 +153,8 @@ def finding() -> str:
     return (
         f"**DynamicSSP** (`{FROM_ZERO}`) waits {example.dynamic:.0f}% of the time on two simulated GPU generations, "
         f"where fixed thresholds with the same mean staleness wait {example.fixed:.0f}%. "
-        f"It wins on {mean.count('wins')} of {len(CLUSTERS)} clusters, and loses on {mean.count('loses')}. "
-        f"At the same maximum staleness, it loses on {maximum.count('loses')}."
+        f"It waits less on {mean.count('wins')} of {len(CLUSTERS)} clusters, and more on {mean.count('loses')}. "
+        f"At the same maximum staleness, it waits more on {maximum.count('loses')}."
     )
 
 
