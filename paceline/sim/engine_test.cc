@@ -126,7 +126,8 @@ TEST(Engine, TheObserverSeesEachStepOnceWhateverIsLost) {
     std::map<std::string, std::uint64_t> seen;
     for (const std::string& line : recorder.lines) ++seen[line.substr(0, line.find(' '))];
     EXPECT_EQ(result.failure, "");
-    EXPECT_EQ(seen["released"], 60U + result.stats.samples.leases_lost);
+    EXPECT_EQ(seen["released"],
+              60U + result.stats.samples.leases_lost + result.stats.pushes.cancelled);
     EXPECT_EQ(seen["pushed"], 60U);
     EXPECT_EQ(seen["updated"], result.stats.version);
   }

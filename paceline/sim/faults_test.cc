@@ -76,11 +76,14 @@ TEST_P(Faults, APausedWorkerIsFencedAndComesBack) {
   ASSERT_FALSE(result.stats.failures.empty());
   EXPECT_EQ(result.stats.failures[0].cause, core::FailureCause::Silence);
   // It was paused in the first second.
-  const bool all_wait = scenario.policy != "asp" && !scenario.policy.starts_with("backup") &&
+  const bool is_late =
+      scenario.policy.starts_with("dssp:") || scenario.policy.starts_with("elastic");
+  const bool all_wait = !is_late && scenario.policy != "asp" &&
+                        !scenario.policy.starts_with("backup") &&
                         !scenario.policy.starts_with("ringmaster");
   EXPECT_EQ(result.stats.failures[0].at < seconds(4), all_wait);
   EXPECT_GT(steps_of(result, 2), 3U);
-  EXPECT_EQ(result.stats.samples.leases_lost, 1U);
+  EXPECT_EQ(is_late ? result.stats.pushes.cancelled : result.stats.samples.leases_lost, 1U);
 }
 
 TEST_P(Faults, OneLeavesWhileAnotherJoins) {
@@ -168,6 +171,7 @@ TEST_P(Faults, AFrozenServerEndsTheRunAndIsNamed) {
 // The worker steps aside without blame, and everybody else goes on.
 TEST_P(Faults, AWorkerCutOffFromOneServerLeaves) {
   TestScenario scenario = plain(GetParam());
+  scenario.run.takes_over = false;  // The others would finish before it gives up.
   scenario.cuts = {{.from = worker_node({1}),
                     .to = server_node(0),
                     .begin = milliseconds(700),

@@ -511,7 +511,8 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const double done = static_cast<double>(samples_ + skipped_) /
                       static_cast<double>(std::max<std::uint64_t>(scenario_.run.samples, 1));
   const double base = optim::lr_at(scenario_.run.schedule, scenario_.run.lr, std::min(done, 1.0));
-  const bool is_own_step = scenario_.script && !scenario_.policy.starts_with("bsp") &&
+  const bool is_known = !scenario_.policy.empty();  // A test may bring its own policy.
+  const bool is_own_step = is_known && scenario_.script && !scenario_.policy.starts_with("bsp") &&
                            !scenario_.policy.starts_with("backup") &&
                            !scenario_.policy.starts_with("k_sync");
   if (is_own_step && update.pushes.size() > 1) return "invariant 2: two steps share an update";
