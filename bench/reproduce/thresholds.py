@@ -110,7 +110,7 @@ def equal_staleness() -> Table:
     for cluster in CLUSTERS:
         outcomes = simulate(cluster)
         duels = (duel(cluster, statistic) for statistic in ("mean", "max"))
-        rivals = (f"{each.fixed:.1f}%, <b>dynamic {each.result()}</b>" for each in duels)
+        rivals = (f"{rival.fixed:.1f}%, <b>dynamic {rival.result()}</b>" for rival in duels)
         rows.append([title(cluster), describe(outcomes[FROM_ZERO]), *rivals, describe(outcomes[plan.DYNAMIC])])
     caption = f"""Each cell shows the share of the time in which workers wait.
 The parentheses hold the mean and the maximum of the staleness.
@@ -128,7 +128,7 @@ def default_range() -> Table:
         staleness = outcomes[policy].staleness
         return f"{ratio:.2f}x ({staleness['p95']:.0f}, {staleness['max']:.0f})"
 
-    policies = {"dynamic, 3 to 15": plan.DYNAMIC} | {f"fixed, {each}": FIXED[each] for each in (3, 4, 6, 9, 15)}
+    policies = {"dynamic, 3 to 15": plan.DYNAMIC} | {f"fixed, {lead}": FIXED[lead] for lead in (3, 4, 6, 9, 15)}
     rows = [[name, *(cell(simulate(cluster), policy) for cluster in CLUSTERS)] for name, policy in policies.items()]
     caption = f"""Each cell shows the throughput relative to `{plan.DYNAMIC}`.
 The parentheses hold the 95th percentile and the maximum of the staleness.
