@@ -25,6 +25,8 @@ dependencies:
   - cpp-expected
   - eigen=3.4
   - libboost-headers
+  - libjpeg-turbo
+  - libpng
   - nlohmann_json
   - openssl=3
   - tomlplusplus

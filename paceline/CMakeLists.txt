@@ -2,7 +2,7 @@
 # tools/check_layers.py says which folder may use which.
 foreach(folder
     algo/optim algo/compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store report page runtime monitor
-    trainers/catalog trainers/tabular trainers/eigen trainers/custom python_bridge trainers/libtorch launch cli sim lab)
+    trainers/catalog trainers/images trainers/tabular trainers/eigen trainers/custom python_bridge trainers/libtorch launch cli sim lab)
   add_subdirectory(${folder})
 endforeach()
 

@@ -14,7 +14,8 @@ pytestmark = pytest.mark.full
 EXAMPLE = ROOT / "examples/library"
 PAGE = (ROOT / "docs/how-to/cpp-library.md").read_text()
 NO_LIBRARIES = [
-    f"-DCMAKE_DISABLE_FIND_PACKAGE_{name}=ON" for name in ("OpenSSL", "ZLIB", "nlohmann_json", "CLI11", "GTest")
+    f"-DCMAKE_DISABLE_FIND_PACKAGE_{name}=ON"
+    for name in ("OpenSSL", "ZLIB", "JPEG", "PNG", "nlohmann_json", "CLI11", "GTest")
 ]
 NO_EIGEN = "-DCMAKE_DISABLE_FIND_PACKAGE_Eigen3=ON"
 # This project has its own tests, an older standard, and targets whose names our own build uses too.

@@ -1,0 +1,24 @@
+#pragma once
+
+#include <string_view>
+
+#include "paceline/base/check.h"
+#include "paceline/trainers/images/image.h"
+
+namespace paceline::train {
+
+// Decodes the bytes, and resizes the image. The low limit on pixels keeps each input fast.
+inline void fuzz_image(std::string_view bytes) {
+  const auto image = decode_image(bytes, 1 << 16);
+  if (!image) {
+    PACELINE_CHECK(image.error().code == Code::Corruption, "bad bytes are corruption");
+    return;
+  }
+  for (const Shape shape : {Shape{1, 5, 3}, Shape{3, 2, 7}}) {
+    const Image result = fitted(*image, shape);
+    PACELINE_CHECK(result.shape == shape && std::ssize(result.pixels) == shape.size(),
+                   "the result has the requested shape");
+  }
+}
+
+}  // namespace paceline::train
