@@ -38,13 +38,6 @@ PACELINE_VECTOR_CLONES void add_tile(const MatrixView<const float>& left, const 
   }
 }
 
-template <typename T>
-MatrixView<T> block_of(const MatrixView<T>& matrix, std::size_t row, std::size_t column,
-                       std::size_t rows, std::size_t columns) {
-  return {&matrix.at(row, column), std::min(rows, matrix.rows - row),
-          std::min(columns, matrix.columns - column), matrix.row_stride, matrix.column_stride};
-}
-
 void pack_panels(const MatrixView<const float>& block, std::vector<float>& panels) {
   panels.resize(block.rows * (block.columns + kTileColumns));
   for (std::size_t k = 0; k < block.rows; ++k) {
@@ -69,12 +62,12 @@ void add_product(MatrixView<const float> left, MatrixView<const float> right,
   std::vector<float> panels;
   for (std::size_t k = 0; k < right.rows; k += depth) {
     for (std::size_t first = 0; first < right.columns; first += width) {
-      const auto block = block_of(right, k, first, depth, width);
+      const auto block = right.block(k, first, depth, width);
       pack_panels(block, panels);
       for (std::size_t i = 0; i < left.rows; i += kTileRows) {
         for (std::size_t j = 0; j < block.columns; j += kTileColumns) {
-          add_tile(block_of(left, i, k, kTileRows, depth), &panels[j * block.rows],
-                   block_of(out, i, first + j, kTileRows, kTileColumns));
+          add_tile(left.block(i, k, kTileRows, depth), &panels[j * block.rows],
+                   out.block(i, first + j, kTileRows, kTileColumns));
         }
       }
     }
