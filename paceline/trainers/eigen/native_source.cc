@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <array>
-#include <mutex>
 #include <optional>
 #include <utility>
 
@@ -10,22 +9,23 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/trainers/eigen/multiplier.h"
+#include "paceline/trainers/eigen/sharded_matrix.h"
 
-// One build gives the same bits on every call, in every process and on every machine:
-//   - Eigen cuts sums into blocks by cache size. We fix the sizes, so it does not ask the
-//     processor.
+// A gradient has the same bits on every x86-64 processor with AVX2 and fused multiply-add:
+//   - Multiplier adds in one order, whatever the width of the vectors and the cuts of the shards.
 //   - exp and log are Eigen's polynomials. The C library's versions differ between processors.
 //   - Buffers are aligned, so vectorized loops always begin at the same element.
-// Builds with wider vectors or fused multiply-add (-march=native, ARM) add in another order, so
-// their last bits differ.
+// Older processors round each product, so their last bits differ. On ARM and with -march=native,
+// Eigen fuses the terms of exp and log, which also changes the last bits.
 namespace paceline::train {
 namespace {
 
 using Eigen::Index;
 using Matrix = Eigen::Matrix<float, Eigen::Dynamic, Eigen::Dynamic, Eigen::RowMajor>;
 using View = Eigen::Map<Matrix>;
-using ConstView = Eigen::Map<const Matrix>;
 using Buffer = Eigen::ArrayXf;  // aligned
+using Mode = Multiplier::Mode;
 
 // Samples computed at once. A larger batch runs in pieces and needs no extra memory.
 constexpr Index kRows = 256;
@@ -67,9 +67,22 @@ Result<std::vector<Layer>> native_layers(std::string_view model, const Shape& im
               "use mlp, or train with LibTorch");
 }
 
-void fix_block_sizes() {
-  static std::once_flag once;
-  std::call_once(once, [] { Eigen::setCpuCacheSizes(32 << 10, 512 << 10, 4 << 20); });
+template <typename T>
+MatrixView<T> matrix_at(T* data, Index rows, Index columns) {
+  return {data, static_cast<std::size_t>(rows), static_cast<std::size_t>(columns)};
+}
+
+// [out, in]
+template <typename T>
+ShardedMatrix<T> weight_of(const DenseLayer& layer, const std::vector<std::span<T>>& shards) {
+  return {shards, static_cast<std::size_t>(layer.weight), static_cast<std::size_t>(layer.out),
+          static_cast<std::size_t>(layer.in)};
+}
+
+// [1, out]
+template <typename T>
+ShardedMatrix<T> bias_of(const DenseLayer& layer, const std::vector<std::span<T>>& shards) {
+  return {shards, static_cast<std::size_t>(layer.bias), 1, static_cast<std::size_t>(layer.out)};
 }
 
 // The samples of an image set or a table.
@@ -174,10 +187,7 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
         loss_(std::move(loss)),
         seed_(seed),
         size_(layers_.back().bias + layers_.back().out),
-        parameters_(Buffer::Zero(size_)),
-        gradient_(Buffer::Zero(size_)),
         features_(Buffer::Zero(kRows * layers_.front().in)) {
-    fix_block_sizes();
     Index widest = 0;
     for (const DenseLayer& layer : layers_) {
       outputs_.push_back(Buffer::Zero(padded(kRows * layer.out)));
@@ -193,10 +203,10 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   }
 
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
-    set_parameters(task.parameters);
+    if (task.samples.empty()) return fail(Code::InvalidArgument, "the batch has no samples");
+    parameters_ = task.parameters;
     const float loss = differentiate(task);
     if (task.is_cancelled()) return fail(Code::Cancelled, "the gradient was cancelled");
-    task.write_gradient({gradient_.data(), parameter_count()});
     return core::GradientResult{.loss = loss};
   }
 
@@ -222,18 +232,21 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
     return {forward(1).data(), static_cast<std::size_t>(layers_.back().out)};
   }
 
+  // Keeps a copy of the parameters.
   void set_parameters(std::span<const std::span<const float>> shards) {
-    float* to = parameters_.data();
-    for (const auto& shard : shards) to = std::ranges::copy(shard, to).out;
-    PACELINE_CHECK(to == parameters_.data() + size_, "the vector is the model's");
+    own_parameters_.clear();
+    for (const auto& shard : shards)
+      own_parameters_.insert(own_parameters_.end(), shard.begin(), shard.end());
+    PACELINE_CHECK(std::ssize(own_parameters_) == size_, "the vector is the model's");
+    parameters_ = {own_parameters_};
   }
 
  private:
-  // Returns the mean loss over the samples and leaves its gradient in gradient_. The gradient is
+  // Returns the mean loss over the samples and writes its gradient to the task. The gradient is
   // incomplete if the task is cancelled.
   float differentiate(const core::GradientTask& task) {
     std::span<const std::uint64_t> samples = task.samples;
-    gradient_.setZero();
+    Mode mode = Mode::Assign;
     double loss = 0;
     const float share = 1.0F / static_cast<float>(samples.size());
     while (!samples.empty() && !task.is_cancelled()) {
@@ -241,7 +254,8 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
       samples = samples.subspan(some.size());
       for (std::size_t i = 0; i < some.size(); ++i) take(some[i], static_cast<Index>(i));
       loss += loss_->differentiate(forward(std::ssize(some)), targets_.data(), share);
-      backward(task, std::ssize(some));
+      backward(task, std::ssize(some), mode);
+      mode = Mode::Add;
     }
     return static_cast<float>(loss * static_cast<double>(share));
   }
@@ -251,22 +265,23 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
         samples_.read(sample, features_.data() + row * layers_.front().in);
   }
 
-  ConstView weight(const DenseLayer& layer) const {
-    return {parameters_.data() + layer.weight, layer.out, layer.in};
-  }
-  ConstView input(std::size_t i, Index rows) const {
+  MatrixView<const float> input(std::size_t i, Index rows) const {
     const Buffer& buffer = i == 0 ? features_ : outputs_[i - 1];
-    return {buffer.data(), rows, layers_[i].in};
+    return matrix_at(buffer.data(), rows, layers_[i].in);
   }
 
   // Returns the outputs of the last layer.
   View forward(Index rows) {
     for (std::size_t i = 0; i < layers_.size(); ++i) {
       const DenseLayer& layer = layers_[i];
-      View out(outputs_[i].data(), rows, layer.out);
-      out.noalias() = input(i, rows) * weight(layer).transpose();
-      const float* bias = parameters_.data() + layer.bias;
-      for (Index row = 0; row < rows; ++row) finish(&out(row, 0), bias, layer);
+      const auto out = matrix_at(outputs_[i].data(), rows, layer.out);
+      weight_of(layer, parameters_).for_each_block([&](std::size_t first, auto weight) {
+        multiplier_.multiply(input(i, rows), weight.transposed(),
+                             out.block(0, first, out.rows, weight.rows));
+      });
+      bias_of(layer, parameters_).for_each_block([&](std::size_t, auto bias) {
+        for (std::size_t row = 0; row < out.rows; ++row) finish(&out.at(row, 0), bias.data, layer);
+      });
     }
     return {outputs_.back().data(), rows, layers_.back().out};
   }
@@ -283,30 +298,40 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   }
 
   // The last output holds the gradient of the loss.
-  void backward(const core::GradientTask& task, Index rows) {
-    std::copy_n(outputs_.back().data(), rows * layers_.back().out, deltas_[0].data());
-    std::size_t at = 0;
-    for (std::size_t i = layers_.size(); i-- > 0 && !task.is_cancelled(); at = 1 - at) {
-      add_gradient(i, rows, deltas_[at]);
-      if (i > 0) pass_down(i, rows, deltas_[at], deltas_[1 - at]);
+  void backward(const core::GradientTask& task, Index rows, Mode mode) {
+    const float* values = outputs_.back().data();
+    for (std::size_t i = layers_.size(); i-- > 0 && !task.is_cancelled();) {
+      const auto delta = matrix_at(values, rows, layers_[i].out);
+      write_gradient(i, delta, task, mode);
+      if (i > 0) pass_down(i, delta, deltas_[i % 2]);
+      values = deltas_[i % 2].data();
     }
   }
 
-  void add_gradient(std::size_t i, Index rows, const Buffer& delta) {
-    const DenseLayer& layer = layers_[i];
-    const ConstView out(delta.data(), rows, layer.out);
-    View(gradient_.data() + layer.weight, layer.out, layer.in).noalias() +=
-        out.transpose() * input(i, rows);
-    float* bias = gradient_.data() + layer.bias;
-    for (Index row = 0; row < rows; ++row) {
-      for (Index k = 0; k < layer.out; ++k) bias[k] += delta[row * layer.out + k];
-    }
+  void write_gradient(std::size_t i, MatrixView<const float> delta, const core::GradientTask& task,
+                      Mode mode) {
+    const auto in = input(i, static_cast<Index>(delta.rows));
+    weight_of(layers_[i], task.gradient).for_each_block([&](std::size_t first, auto weight) {
+      const auto part = delta.block(0, first, delta.rows, weight.rows);
+      multiplier_.multiply(part.transposed(), in, weight, mode);
+    });
+    bias_of(layers_[i], task.gradient).for_each_block([&](std::size_t, auto bias) {
+      if (mode == Mode::Assign) std::fill_n(bias.data, bias.columns, 0.0F);
+      for (std::size_t row = 0; row < delta.rows; ++row) {
+        const float* const terms = &delta.at(row, 0);
+        for (std::size_t k = 0; k < bias.columns; ++k) bias.data[k] += terms[k];
+      }
+    });
   }
 
-  void pass_down(std::size_t i, Index rows, const Buffer& delta, Buffer& below) {
+  void pass_down(std::size_t i, MatrixView<const float> delta, Buffer& below) {
     const DenseLayer& layer = layers_[i];
-    View(below.data(), rows, layer.in).noalias() =
-        ConstView(delta.data(), rows, layer.out) * weight(layer);
+    const auto rows = static_cast<Index>(delta.rows);
+    weight_of(layer, parameters_).for_each_block([&](std::size_t first, auto weight) {
+      multiplier_.multiply(delta.block(0, first, delta.rows, weight.rows), weight,
+                           matrix_at(below.data(), rows, layer.in),
+                           first == 0 ? Mode::Assign : Mode::Add);
+    });
     if (!layers_[i - 1].relu) return;
     const float* out = outputs_[i - 1].data();
     float* values = below.data();
@@ -319,8 +344,10 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   std::unique_ptr<Loss> loss_;
   std::uint64_t seed_;
   Index size_;
-  Buffer parameters_;
-  Buffer gradient_;
+  std::vector<float> own_parameters_;
+  // The shards of the running task, or own_parameters_.
+  std::vector<std::span<const float>> parameters_;
+  Multiplier multiplier_;
   Buffer features_;               // [kRows, features]
   std::vector<Buffer> outputs_;   // per layer: [kRows, out], after its ReLU
   std::array<Buffer, 2> deltas_;  // of a layer's output and of the one below
