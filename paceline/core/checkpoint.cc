@@ -140,6 +140,12 @@ Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
     return other(cat("the training set has ", dataset_size, " samples, and the checkpoint's had ",
                      checkpoint.dataset_size));
   }
+  const Status same = has_tensors(checkpoint, tensors);
+  return same ? same : other(same.error().what);
+}
+
+Status has_tensors(const Checkpoint& checkpoint, std::span<const Tensor> tensors) {
+  const auto other = [](std::string what) { return fail(Code::InvalidArgument, std::move(what)); };
   const auto locations = locations_in(checkpoint);
   for (const Tensor& tensor : tensors) {
     const auto found = locations.find(tensor.name);

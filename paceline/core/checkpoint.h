@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
@@ -59,6 +60,7 @@ struct Checkpoint {
   // Samples that the optimizer's state has not seen, because the weights come from a worker. If
   // there is no such state at all, this equals `samples`.
   std::uint64_t optimizer_lag = 0;
+  std::optional<EvaluationStats> evaluation = {};  // Set only for a run's best model.
 
   SavedProgress saved_progress() const { return {samples, samples - optimizer_lag}; }
   // Passes `count` values of a vector to `take`, in slices. So shards in files stay out of memory.
@@ -79,6 +81,9 @@ struct Checkpoint {
 // the difference.
 Status fits(const Checkpoint& checkpoint, std::span<const Tensor> tensors,
             std::uint64_t dataset_size);
+
+// Checks only that the checkpoint has these tensors, in any order.
+Status has_tensors(const Checkpoint& checkpoint, std::span<const Tensor> tensors);
 
 // Returns a copy of the flat parameter vector.
 std::vector<float> parameters_of(const Checkpoint& checkpoint);

@@ -72,6 +72,9 @@ class GradientSource {
 struct EvaluationResult {
   std::optional<double> accuracy = {};  // Share of correct predictions, from 0 to 1.
   std::optional<double> loss = {};      // The mean over the test set.
+  // [classes] Share of each class's test samples that the model predicts correctly. It is NaN for a
+  // class without test samples. Empty if unknown.
+  std::vector<double> recall = {};
 };
 
 // An Evaluation measures parameters on data that is never trained on.

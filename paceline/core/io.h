@@ -100,6 +100,7 @@ struct Measured {
   std::uint64_t number = 0;
   std::optional<double> accuracy = {};
   std::optional<double> loss = {};
+  std::vector<double> recall = {};
   std::string error;
 };
 
@@ -107,6 +108,7 @@ struct Measured {
 struct Saved {
   std::string problem;      // Why the checkpoint was not written, or empty.
   std::string sha256 = {};  // Hash of the parameters, after the last Save of a replica.
+  bool is_best = false;     // It answers Save::When::Best.
 };
 
 // Asks the coordinator for a checkpoint now, because somebody waits for one.
@@ -244,11 +246,14 @@ struct Record {
 
 // The coordinator, or a worker with a cached model, asks the driver to write a checkpoint. The last
 // Save comes before the last evaluation, and the process ends only when it is written. The driver
-// answers the others with Saved.
+// answers the others with Saved. With When::Best it replaces the run's best model, which has only
+// weights and is no checkpoint to resume from.
 struct Save {
-  enum class When : std::uint8_t { Running, Stopped, Complete };
+  enum class When : std::uint8_t { Running, Stopped, Complete, Best };
   When when = When::Running;
   Checkpoint checkpoint;
+
+  bool is_last() const { return when == When::Stopped || when == When::Complete; }
 };
 
 // A coordinator may end although the run goes on. It then tells its peers nothing, and its agent

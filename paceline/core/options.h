@@ -54,7 +54,8 @@ struct RunHistory {
   std::uint64_t generation = 0;         // Only servers of this generation belong to the run.
   // SampleCounts::applied that an earlier coordinator has reached. It may be a second old.
   std::uint64_t reached = 0;
-  bool restores = false;  // The run has trained, and its servers are new and empty.
+  bool restores = false;                 // The run has trained, and its servers are new and empty.
+  std::optional<double> best_loss = {};  // Test loss of the best model on this host's disk.
 };
 
 // Returns the number from which the coordinator of `term` counts its workers' incarnations. Each

@@ -119,6 +119,8 @@ struct EvaluationStats {
   std::optional<double> loss = {};
   // Samples at which the evaluation before was due. A busy evaluator may have skipped it.
   std::uint64_t previous_due = 0;
+  // See EvaluationResult. In RunStats only the newest evaluation has it, because it may be long.
+  std::vector<double> recall = {};
   bool operator==(const EvaluationStats&) const = default;
 };
 
@@ -213,7 +215,8 @@ struct ModelStats {
   // First and highest value of RunStats::train_loss on the parameter server.
   std::optional<double> first_loss = {};
   double peak_loss = 0;
-  std::uint64_t max_shards = 0;  // Number of pieces into which it can be cut. 0 means unknown.
+  std::uint64_t max_shards = 0;    // Number of pieces into which it can be cut. 0 means unknown.
+  bool has_stopped_early = false;  // Training has ended because the test loss stopped falling.
   bool operator==(const ModelStats&) const = default;
 };
 

@@ -161,6 +161,7 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Evaluated{1, 1, 1.5, 0},
       Evaluated{1, 1, -0.5, 0},
       Evaluated{1, 1, std::nan(""), 0},
+      Evaluated{.recall = {0.5, 1.5}},
       Failed{static_cast<ExitCode>(6), ""},
   };
   for (std::size_t i = 0; i < invalid.size(); ++i) {

@@ -20,6 +20,7 @@ constexpr std::optional<std::uint64_t> bytes_per_float() {
   if (kIsOneOf<T, Probe, Chunk, Merged, Decisions, SharedEvaluation, PushBucket>) return 0;
   // These hold the parameters and up to seven vectors of an optimizer, or a code word.
   if (kIsOneOf<T, Initialise, Parameters, ShardState, Push, Extension, Bucket, Mean>) return 32;
+  if (kIsOneOf<T, Evaluated>) return sizeof(float);
   return std::nullopt;
 }
 

@@ -468,13 +468,16 @@ struct Evaluate {
   std::uint64_t number = 0;
   Version version = 0;
   bool skip_older = false;  // The evaluator drops earlier requests that it has not begun.
+  bool wants_weights = false;
   bool operator==(const Evaluate&) const = default;
 };
+// After Evaluate::wants_weights, the payload has the evaluated parameters as float32.
 struct Evaluated {
   std::uint64_t number = 0;
   Version version = 0;
   std::optional<double> accuracy = {};
   std::optional<double> loss = {};
+  std::vector<double> recall = {};  // See core::EvaluationResult.
   bool operator==(const Evaluated&) const = default;
 };
 

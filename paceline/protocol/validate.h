@@ -173,7 +173,11 @@ inline std::string_view validate(const ShardNorms& norms) {
   const auto fits = [](double square) { return square >= 0 && square <= kMaxSquaredNorm; };
   return require(std::ranges::all_of(norms.squares, fits), "a norm out of range");
 }
+inline constexpr std::size_t kMaxClasses = 100'000;
 inline std::string_view validate(const Evaluated& evaluated) {
+  const auto is_out_of_range = [](double recall) { return recall < 0 || recall > 1; };
+  if (evaluated.recall.size() > kMaxClasses) return "the recall of too many classes";
+  if (std::ranges::any_of(evaluated.recall, is_out_of_range)) return "a recall outside 0 to 1";
   const double accuracy = evaluated.accuracy.value_or(0);
   return require(accuracy >= 0 && accuracy <= 1, "an accuracy outside 0 to 1");
 }

@@ -6,8 +6,10 @@
 #include <utility>
 
 #include "paceline/base/copy.h"
+#include "paceline/base/text.h"
 #include "paceline/lockstep/replica.h"
 #include "paceline/parameter_server/push/push.h"
+#include "paceline/protocol/validate.h"
 
 namespace paceline::runtime {
 namespace {
@@ -27,7 +29,14 @@ core::Measured measure(core::Evaluation& evaluation, const core::Measure& what) 
     return {.number = what.number,
             .error = cat("expected an accuracy from 0 to 1, got ", accuracy)};
   }
-  return {.number = what.number, .accuracy = result->accuracy, .loss = result->loss};
+  // The coordinator would refuse such a message, and get it again and again.
+  const std::string_view problem =
+      protocol::validate(protocol::Evaluated{.recall = result->recall});
+  if (!problem.empty()) return {.number = what.number, .error = cat("the model reports ", problem)};
+  return {.number = what.number,
+          .accuracy = result->accuracy,
+          .loss = result->loss,
+          .recall = result->recall};
 }
 
 }  // namespace
@@ -216,10 +225,11 @@ void Driver::carry_out(core::Record&& record) {
 
 // Another thread writes the checkpoint, so that the run does not wait for a large model.
 void Driver::carry_out(core::Save&& save) {
-  if (!effects_.save) return feed(core::Saved{});
+  const bool is_best = save.when == core::Save::When::Best;
+  if (!effects_.save) return feed(core::Saved{.is_best = is_best});
   ++saving_;
-  files_->submit([this, what = std::move(save)] {
-    const bool is_last = what.when != core::Save::When::Running;
+  files_->submit([this, is_best, what = std::move(save)] {
+    const bool is_last = what.is_last();
     const bool needs_hash = is_last && core::lockstep::holds_replica(what.checkpoint);
     const std::string sha256 = needs_hash ? sha256_of(what.checkpoint) : "";
     Status saved;
@@ -228,10 +238,10 @@ void Driver::carry_out(core::Save&& save) {
     } catch (const std::bad_alloc&) {
       saved = fail(Code::Refused, "the machine has no memory left to write the model");
     }
-    (void)loop_.post([this, saved, is_last, sha256] {
+    (void)loop_.post([this, saved, is_last, is_best, sha256] {
       --saving_;
       if (is_last) saved_ = saved;
-      feed(core::Saved{saved ? "" : to_string(saved.error()), sha256});
+      feed(core::Saved{saved ? "" : to_string(saved.error()), sha256, is_best});
       stop_if_saved();
     });
   });

@@ -92,6 +92,27 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   return found;
 }
 
+// Returns the loss that a new best model must beat. An earlier coordinator or run has left it.
+std::optional<double> find_best_loss(RunProcess& process) {
+  if (process.config().train.patience == 0) return std::nullopt;
+  const auto warn = [&](const Error& error) {
+    process.log(core::Level::Warning, to_string(error));
+  };
+  const auto best = store::read_best_model(process.folder(), warn);
+  if (!best && best.error().code != Code::NotFound) warn(best.error());
+  return best ? (*best)->evaluation->loss : std::nullopt;
+}
+
+// Only the first host has the file. Another leader needs it only if the run has lost all weights.
+Result<std::shared_ptr<const core::Checkpoint>> find_initial_model(RunProcess& process) {
+  if (process.config().model.init_from.empty()) return nullptr;
+  auto model = store::read_weights(process.folder().initial_model());
+  if (model || model.error().code != Code::NotFound) return model;
+  return fail(Code::Unavailable,
+              "the run has lost the weights of --init-from before it had a model of its own",
+              "start it again");
+}
+
 // The agent decides on these facts, for example whether it replaces a process that has died.
 auto milestones(const core::RunStats& stats) {
   const auto has_trained = [](const core::WorkerStats& worker) { return worker.steps > 0; };
@@ -99,7 +120,8 @@ auto milestones(const core::RunStats& stats) {
       stats.lockstep ? stats.lockstep->differences.size() + stats.lockstep->unchecked.size() : 0;
   return std::tuple(stats.phase, stats.training, stats.model.saved, stats.checkpoints.written,
                     stats.workers.size(), stats.alerts.size(), stats.failures.size(), reasons,
-                    std::ranges::count_if(stats.workers, has_trained));
+                    std::ranges::count_if(stats.workers, has_trained),
+                    stats.model.has_stopped_early);
 }
 
 // The coordinator sends a frame as soon as one of these facts changes:
@@ -265,6 +287,8 @@ Result<int> coordinate(RunProcess& process) {
   auto policy = sync::make_policy(config.sync.policy);
   if (!policy) return fail(policy.error());
   if (start.servers > 0) options.servers = start.servers;
+  options.history.best_loss = find_best_loss(process);
+  options.initial_model = find_initial_model(process);
   options.codes = &core::ps::coded::library();
   options.make_draft = [&process](std::size_t size) { return process.pool().draft(size); };
   return drive_coordinator<core::ps::Coordinator>(process, std::move(options), std::move(*policy));
@@ -402,8 +426,9 @@ int run_evaluator(
     auto evaluation = make(process.config());
     if (!evaluation) return fail(evaluation.error());
     // The evaluator yields to the workers, but only after it has loaded its data. Otherwise it
-    // would be ready long after them, and miss the first evaluations.
-    os::lower_priority();
+    // would be ready long after them, and miss the first evaluations. Under early stopping it does
+    // not yield, because a skipped evaluation may be that of the best model.
+    if (process.config().train.patience == 0) os::lower_priority();
     process.make_driver({.evaluation = evaluation->get()});
     core::ps::Evaluator evaluator({.coordinator = process.address_of(kCoordinator),
                                    .process_id = draw_process_id(),

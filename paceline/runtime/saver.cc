@@ -18,7 +18,8 @@ constexpr auto kSaveAgain = std::chrono::seconds(5);
 }  // namespace
 
 Status Saver::operator()(const core::Save& save) {
-  const bool is_last = save.when != core::Save::When::Running;
+  if (save.when == core::Save::When::Best) return write_best(save.checkpoint);
+  const bool is_last = save.is_last();
   const bool is_stopped = save.when == core::Save::When::Stopped;
   const auto until = Clock::now() + from_seconds(config_.run.save_timeout);
   for (int tries = 0;; ++tries) {
@@ -56,6 +57,13 @@ Status Saver::operator()(const core::Save& save) {
     if (is_stopped && Clock::now() >= until) return fail(path.error());
     std::this_thread::sleep_for(kSaveAgain);  // The loop goes on meanwhile.
   }
+}
+
+Status Saver::write_best(const core::Checkpoint& model) {
+  const store::RunFolder folder = folder_.now();
+  (void)store::make_sub_folders(folder);  // If this fails, the write says why.
+  return store::write_weights(folder.best_model(), model, config_.unit(),
+                              {{"policy", config_.sync.policy}, {"seed", cat(config_.run.seed)}});
 }
 
 Result<std::filesystem::path> Saver::write(const core::Save& save, const store::RunFolder& folder) {

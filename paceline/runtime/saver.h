@@ -35,6 +35,7 @@ class Saver {
   bool has_made_room() const { return has_made_room_; }
 
  private:
+  Status write_best(const core::Checkpoint& model);
   Result<std::filesystem::path> write(const core::Save& save, const store::RunFolder& folder);
   Result<std::filesystem::path> write_elsewhere(const core::Save& save);
   std::string room() const;

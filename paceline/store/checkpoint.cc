@@ -61,6 +61,9 @@ constexpr std::string_view kUpdate = "update-";
 constexpr std::size_t kDigits = 9;  // Minimum length of the version after kUpdate.
 constexpr std::string_view kAdopted = "from-";
 
+constexpr const char* kManifestKey = "manifest";  // in the metadata of write_weights()
+constexpr const char* kChecksumKey = "sha256";
+
 // ---- the types of saved values ----
 
 template <typename T>
@@ -87,16 +90,36 @@ void put_bfloat16(float value, char* to) {
   std::memcpy(to, &half, sizeof half);
 }
 
+template <typename T>
+float get(const std::byte* from) {
+  T number{};
+  std::memcpy(&number, from, sizeof number);
+  return static_cast<float>(number);
+}
+
+float get_bfloat16(const std::byte* from) {
+  std::uint16_t half = 0;
+  std::memcpy(&half, from, sizeof half);
+  return std::bit_cast<float>(std::uint32_t{half} << 16U);
+}
+
 struct Type {
   std::string_view name;
   std::size_t bytes = 0;
   void (*put)(float value, char* to) = nullptr;
+  float (*get)(const std::byte* from) = nullptr;
 };
 constexpr Type kTypes[] = {
-    {"F32", 4, put<float>},        {"F64", 8, put<double>},       {"F16", 2, put<_Float16>},
-    {"BF16", 2, put_bfloat16},     {"I64", 8, put<std::int64_t>}, {"I32", 4, put<std::int32_t>},
-    {"I16", 2, put<std::int16_t>}, {"I8", 1, put<std::int8_t>},   {"U8", 1, put<std::uint8_t>},
-    {"BOOL", 1, put<bool>},
+    {"F32", 4, put<float>, get<float>},
+    {"F64", 8, put<double>, get<double>},
+    {"F16", 2, put<_Float16>, get<_Float16>},
+    {"BF16", 2, put_bfloat16, get_bfloat16},
+    {"I64", 8, put<std::int64_t>, get<std::int64_t>},
+    {"I32", 4, put<std::int32_t>, get<std::int32_t>},
+    {"I16", 2, put<std::int16_t>, get<std::int16_t>},
+    {"I8", 1, put<std::int8_t>, get<std::int8_t>},
+    {"U8", 1, put<std::uint8_t>, get<std::uint8_t>},
+    {"BOOL", 1, put<bool>, get<std::uint8_t>},
 };
 constexpr const Type& kFloat = kTypes[0];
 const Type* find_type(std::string_view name) {
@@ -159,9 +182,11 @@ struct Entry {
   Payload bytes;           // If set, replaces the vector.
 };
 
+using Sink = std::function<void(std::span<const std::byte>)>;
+
 // Converts a piece at a time, because a model may fill half of the memory.
-void write_numbers(Writer& file, const Type& type, std::span<const float> values) {
-  if (&type == &kFloat) return file.write(std::as_bytes(values));
+void write_numbers(const Sink& write, const Type& type, std::span<const float> values) {
+  if (&type == &kFloat) return write(std::as_bytes(values));
   std::vector<char> piece(type.bytes * 4096);
   while (!values.empty()) {
     const auto some = values.first(std::min<std::size_t>(values.size(), 4096));
@@ -170,17 +195,16 @@ void write_numbers(Writer& file, const Type& type, std::span<const float> values
       type.put(value, to);
       to += type.bytes;
     }
-    file.write(std::string_view(piece.data(), type.bytes * some.size()));
+    write(std::as_bytes(std::span(piece).first(type.bytes * some.size())));
     values = values.subspan(some.size());
   }
 }
 
-void write_entry(Writer& file, const Entry& entry, const core::Checkpoint& checkpoint) {
-  if (entry.bytes) {
-    return read_in_slices(entry.bytes, [&](std::span<const std::byte> some) { file.write(some); });
-  }
-  checkpoint.read(entry.vector, entry.begin, entry.size,
-                  [&](std::span<const float> values) { write_numbers(file, *entry.type, values); });
+void write_entry(const Sink& write, const Entry& entry, const core::Checkpoint& checkpoint) {
+  if (entry.bytes) return read_in_slices(entry.bytes, write);
+  checkpoint.read(entry.vector, entry.begin, entry.size, [&](std::span<const float> values) {
+    write_numbers(write, *entry.type, values);
+  });
 }
 
 // Writes the file, and returns its size and checksum. Wide types come first, so that all tensors
@@ -205,7 +229,8 @@ Result<json> write_entries(const fs::path& path, std::vector<Entry> entries,
   Writer file(path);
   file.write(std::as_bytes(std::span(&length, 1)));
   file.write(text);
-  for (const Entry& entry : entries) write_entry(file, entry, checkpoint);
+  const Sink write = [&](std::span<const std::byte> bytes) { file.write(bytes); };
+  for (const Entry& entry : entries) write_entry(write, entry, checkpoint);
   if (const Status written = file.put_in_place(); !written) return fail(written.error());
   return file.description();
 }
@@ -255,6 +280,13 @@ Result<Entries> entries_of(const core::Checkpoint& checkpoint) {
   return entries;
 }
 
+void describe_model(std::map<std::string, std::string>& metadata,
+                    const core::Checkpoint& checkpoint, std::string_view unit) {
+  metadata["inputs"] = checkpoint.inputs;
+  metadata["version"] = cat(checkpoint.version);
+  metadata[std::string(unit)] = cat(checkpoint.in_units(checkpoint.samples));
+}
+
 // ---- reading ----
 
 Result<SavedModel> parse_model(const std::string& path, Payload file) {
@@ -273,7 +305,10 @@ Result<SavedModel> parse_model(const std::string& path, Payload file) {
   if (!header) return damaged;
   try {
     for (const auto& [name, entry] : header->items()) {
-      if (name == "__metadata__") continue;
+      if (name == "__metadata__") {
+        entry.get_to(model.metadata);
+        continue;
+      }
       const auto offsets = entry.at("data_offsets").get<std::array<std::size_t, 2>>();
       if (offsets[0] > offsets[1] || offsets[1] > numbers.size()) return damaged;
       model.tensors[name] = {.type = entry.at("dtype"),
@@ -408,6 +443,60 @@ Result<core::Checkpoint> read_checkpoint(const fs::path& manifest_path) {
   return std::move(checkpoint);
 }
 
+// ---- weights without a checkpoint ----
+
+// JSON writes NaN as null.
+double number_or_nan(const json& value) {
+  return value.is_null() ? std::nan("") : value.get<double>();
+}
+
+std::string manifest_of_weights(const core::Checkpoint& model) {
+  json manifest = {{"run", model}};
+  if (const auto& scores = model.evaluation) {
+    manifest["evaluation"] = {{"accuracy", scores->accuracy ? json(*scores->accuracy) : json()},
+                              {"loss", scores->loss ? json(*scores->loss) : json()},
+                              {"recall", scores->recall}};
+  }
+  return manifest.dump(-1, ' ', false, json::error_handler_t::replace);
+}
+
+// Returns the model without its values, or nothing if the text is invalid.
+std::optional<core::Checkpoint> parse_manifest_of_weights(const std::string& text) {
+  const auto manifest = parse_json<json>(text, kLocalJson);
+  if (!manifest) return std::nullopt;
+  try {
+    core::Checkpoint model = manifest->at("run");
+    if (!manifest->contains("evaluation")) return model;
+    const json& saved = manifest->at("evaluation");
+    core::EvaluationStats scores{.version = model.version, .samples = model.samples};
+    if (!saved.at("accuracy").is_null()) scores.accuracy = saved.at("accuracy").get<double>();
+    if (!saved.at("loss").is_null()) scores.loss = saved.at("loss").get<double>();
+    for (const json& recall : saved.at("recall")) scores.recall.push_back(number_or_nan(recall));
+    model.evaluation = std::move(scores);
+    return model;
+  } catch (const json::exception&) {
+    return std::nullopt;
+  }
+}
+
+// Returns null unless the file has the tensor, with its type and size.
+const SavedModel::Entry* find_entry(const SavedModel& file, const Tensor& tensor) {
+  const auto found = file.tensors.find(tensor.name);
+  const Type* const type = find_type(tensor.saved_as);
+  if (found == file.tensors.end() || type == nullptr) return nullptr;
+  const std::size_t bytes = found->second.bytes.size();
+  const bool has_size = bytes % type->bytes == 0 && bytes / type->bytes == tensor.size();
+  return has_size && found->second.type == type->name ? &found->second : nullptr;
+}
+
+void append_as_floats(const Type& type, std::span<const std::byte> bytes, Draft& to) {
+  if (&type == &kFloat) return to.append(bytes);
+  std::vector<float> values;
+  for (; !bytes.empty(); bytes = bytes.subspan(type.bytes))
+    values.push_back(type.get(bytes.data()));
+  to.append(std::as_bytes(std::span(values)));
+}
+
 // ---- the checkpoints of a folder ----
 
 std::string name_of_update(Version version) {
@@ -428,6 +517,15 @@ std::string adopted_name(const std::string& old, std::set<std::string>& taken) {
   std::string name = cat(kAdopted, name_before_adoption(old));
   while (!taken.insert(name).second) name = cat(kAdopted, name);
   return name;
+}
+
+Status link_or_copy(const fs::path& from, const fs::path& to) {
+  std::error_code error;
+  fs::create_hard_link(from, to, error);
+  if (error) fs::copy_file(from, to, error);
+  if (!error) return {};
+  return fail(Code::Refused, cat("the checkpoint cannot be copied: ", error.message()),
+              "check the free disk space", to.string());
 }
 
 // Says whether write_checkpoint() or adopt_checkpoints() gives this name to a checkpoint.
@@ -526,9 +624,7 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   const core::Checkpoint& checkpoint = save.checkpoint;
   auto entries = entries_of(checkpoint);
   if (!entries) return fail(entries.error());
-  metadata["inputs"] = checkpoint.inputs;
-  metadata["version"] = cat(checkpoint.version);
-  metadata[std::string(unit)] = cat(checkpoint.in_units(checkpoint.samples));
+  describe_model(metadata, checkpoint, unit);
   const std::string name = save.when == core::Save::When::Complete ? "final"
                            : save.when == core::Save::When::Stopped
                                ? "last"
@@ -656,12 +752,7 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
       std::error_code error;
       // The new run may write to a file of the name kHalf, and would follow a foreign link.
       if (is_missing(old) || (part == kHalf && fs::is_symlink(old, error))) continue;
-      fs::create_hard_link(old, fresh, error);
-      if (error) fs::copy_file(old, fresh, error);
-      if (error) {
-        return fail(Code::Refused, cat("the checkpoint cannot be copied: ", error.message()),
-                    "check the free disk space", fresh.string());
-      }
+      if (Status copied = link_or_copy(old, fresh); !copied) return copied;
     }
   }
   return {};
@@ -693,6 +784,93 @@ void remove_old_checkpoints(const fs::path& folder, std::size_t keep, const std:
       if (!stays) fs::remove(folder / cat(each.name, part), error);
     }
   }
+}
+
+// The checksum covers the manifest, and then each tensor once, in the order of the model.
+Status write_weights(const fs::path& file, const core::Checkpoint& model, std::string_view unit,
+                     std::map<std::string, std::string> metadata) {
+  auto entries = entries_of(model);
+  if (!entries) return fail(entries.error());
+  describe_model(metadata, model, unit);
+  const std::string& manifest = metadata[kManifestKey] = manifest_of_weights(model);
+  Sha256 hash;
+  const Sink add = [&](std::span<const std::byte> bytes) { hash.update(bytes); };
+  add(std::as_bytes(std::span(manifest)));
+  auto tensor = model.tensors.begin();
+  for (const Entry& entry : entries->model) {
+    if (tensor == model.tensors.end() || entry.name != tensor->name) continue;  // an alias
+    write_entry(add, entry, model);
+    ++tensor;
+  }
+  metadata[kChecksumKey] = hash.hex();
+  const auto written = write_entries(file, std::move(entries->model), model, metadata);
+  if (!written) return fail(written.error());
+  os::sync_to_disk(file.parent_path());
+  return {};
+}
+
+Result<std::shared_ptr<const core::Checkpoint>> read_weights(const fs::path& file) {
+  if (is_missing(file)) return fail(Code::NotFound, "there is no such file", {}, file.string());
+  auto saved = read_model(file.string());
+  if (!saved) return fail(saved.error());
+  const auto damaged =
+      fail(Code::Corruption, "this file has changed since it was written", {}, file.string());
+  const std::string& manifest = saved->metadata[kManifestKey];
+  std::optional<core::Checkpoint> model = parse_manifest_of_weights(manifest);
+  if (!model || model->dataset_size == 0) return damaged;
+  const auto is_there = [&](const Tensor& tensor) { return find_entry(*saved, tensor) != nullptr; };
+  if (!std::ranges::all_of(model->tensors, is_there)) return damaged;
+  const std::uint64_t size = float_count(model->tensors);
+  if (size == 0 || size > size_of(saved->file)) return damaged;
+  Sha256 hash;
+  hash.update(std::as_bytes(std::span(manifest)));
+  const auto values = os::make_spilling_draft(file.parent_path().string(), size * sizeof(float));
+  for (const Tensor& tensor : model->tensors) {
+    const SavedModel::Entry* const entry = find_entry(*saved, tensor);
+    read_in_slices(bytes_of(*saved, *entry), [&](std::span<const std::byte> bytes) {
+      hash.update(bytes);
+      append_as_floats(*find_type(entry->type), bytes, *values);
+    });
+  }
+  if (hash.hex() != saved->metadata[kChecksumKey]) return damaged;
+  model->shards = {{size, values->finish()}};
+  model->file = file.string();
+  return std::make_shared<const core::Checkpoint>(std::move(*model));
+}
+
+Result<std::shared_ptr<const core::Checkpoint>> read_best_model(
+    const RunFolder& run, const std::function<void(const Error&)>& on_damage) {
+  std::shared_ptr<const core::Checkpoint> best;
+  for (const RunFolder& host : folders_of_run(run).value_or(std::vector{run})) {
+    const auto model = read_weights(host.best_model());
+    if (!model) {
+      const Error& error = model.error();
+      if (error.code == Code::Refused && host.path == run.path) return model;
+      if (error.code != Code::NotFound) on_damage(error);
+      continue;
+    }
+    const std::optional<core::EvaluationStats>& scores = (*model)->evaluation;
+    if (!scores || !scores->loss) continue;
+    if (!best || scores->loss < best->evaluation->loss) best = *model;
+  }
+  if (best) return best;
+  return fail(Code::NotFound, "the run has no best model", {}, run.path.string());
+}
+
+Result<std::shared_ptr<const core::Checkpoint>> read_trained_model(
+    const RunFolder& run, const std::function<void(const Error&)>& on_damage) {
+  auto best = read_best_model(run, on_damage);
+  if (best || best.error().code != Code::NotFound) return best;
+  const fs::path newest = find_newest_checkpoint(model_folders(run)).folder;
+  return read_newest_checkpoint(newest.empty() ? run.checkpoints() : newest, on_damage);
+}
+
+// A link is safe, because a new best model replaces the name and leaves the old file alone.
+Status adopt_best_model(const RunFolder& from, const RunFolder& to,
+                        const std::function<void(const Error&)>& on_damage) {
+  const auto best = read_best_model(from, on_damage);
+  if (!best) return best.error().code == Code::NotFound ? Status{} : fail(best.error());
+  return link_or_copy((*best)->file, to.best_model());
 }
 
 Result<SavedModel> read_model(const std::string& path) {

@@ -101,6 +101,29 @@ Result<std::filesystem::path> adopt_cached_model(const std::filesystem::path& ca
 void remove_old_checkpoints(const std::filesystem::path& folder, std::size_t keep,
                             const std::string& name);
 
+// ---- weights without a checkpoint: RunFolder::best_model() and initial_model() ----
+
+// Writes only the model's file, with the metadata of a checkpoint's model. More metadata replaces
+// the manifest, and holds Checkpoint::evaluation. So one rename replaces the weights together with
+// all that is known about them.
+Status write_weights(const std::filesystem::path& file, const core::Checkpoint& model,
+                     std::string_view unit, std::map<std::string, std::string> metadata = {});
+// Reads such a file. Returns Code::NotFound if it is missing, and Code::Corruption if it is
+// damaged.
+Result<std::shared_ptr<const core::Checkpoint>> read_weights(const std::filesystem::path& file);
+
+// Reads the model with the lowest test loss from the folders that the run has on this disk. Its
+// `evaluation` has a loss. Calls `on_damage` for each damaged file. Returns Code::NotFound if no
+// whole file is left.
+Result<std::shared_ptr<const core::Checkpoint>> read_best_model(
+    const RunFolder& run, const std::function<void(const Error&)>& on_damage);
+// Reads the result of a run: its best model if it has one, or else its newest checkpoint.
+Result<std::shared_ptr<const core::Checkpoint>> read_trained_model(
+    const RunFolder& run, const std::function<void(const Error&)>& on_damage);
+// Gives a resumed run the best model of the earlier run, if that has one.
+Status adopt_best_model(const RunFolder& from, const RunFolder& to,
+                        const std::function<void(const Error&)>& on_damage);
+
 // A safetensors file holds an 8-byte length, a JSON header and the raw tensors.
 struct SavedModel {
   struct Entry {
@@ -110,6 +133,7 @@ struct SavedModel {
   };
   std::map<std::string, Entry> tensors;
   std::shared_ptr<const Buffer> file;  // Owns the bytes that the entries point to.
+  std::map<std::string, std::string> metadata = {};
 };
 // Returns Code::Corruption if the file does not match its header.
 Result<SavedModel> read_model(const std::string& path);

@@ -1,5 +1,6 @@
 #include "paceline/store/checkpoint.h"
 
+#include <cmath>
 #include <csignal>
 #include <cstring>
 #include <fstream>
@@ -105,6 +106,35 @@ TEST_F(CheckpointTest, KeepsNamesShapesAndTypes) {
   const auto bytes = model.file->bytes();
   EXPECT_THAT(std::string(reinterpret_cast<const char*>(bytes.data()), bytes.size()),
               HasSubstr(R"("inputs":"as they are","policy":"bsp","samples":"0","version":"7")"));
+}
+
+TEST_F(CheckpointTest, TheTrainedModelIsTheBestOneUnlessThatIsDamaged) {
+  const RunFolder run{folder_ / "run"};
+  ASSERT_TRUE(make_sub_folders(run));
+  ASSERT_TRUE(write_checkpoint(run.checkpoints(), save_of(9, When::Complete), "samples"));
+  const auto trained = [&] {
+    return read_trained_model(run, [&](const Error& each) { damages_.push_back(each); }).value();
+  };
+  EXPECT_EQ(trained()->version, 9U);
+
+  core::Checkpoint best = save_of(3).checkpoint;
+  best.tensors[0].aliases = {"tied"};
+  best.evaluation = {.loss = 0.1, .recall = {0.5, std::nan("")}};
+  ASSERT_TRUE(write_weights(run.best_model(), best, "samples"));
+  remove_old_checkpoints(run.checkpoints(), 1, {});
+  const auto model = trained();
+  EXPECT_EQ(model->version, 3U);
+  EXPECT_EQ(model->inputs, best.inputs);
+  EXPECT_EQ(core::parameters_of(*model), (std::vector<float>{1, 2, 3, 4, 5.1015625F})) << "F16";
+  EXPECT_EQ(model->evaluation.value().loss, 0.1);
+  EXPECT_TRUE(std::isnan(model->evaluation.value().recall.at(1)));
+  EXPECT_TRUE(damages_.empty());
+
+  std::string bytes = read_file(run.best_model()).value();
+  ++bytes.back();
+  ASSERT_TRUE(write_file(run.best_model(), bytes));
+  EXPECT_EQ(trained()->version, 9U);
+  EXPECT_EQ(damages_.size(), 1U);
 }
 
 TEST_F(CheckpointTest, ComesBackAsItWas) {

@@ -61,6 +61,12 @@ void each_key(C& config, const Visit& visit) {
             "Your own worker program, with its own model and data. Empty: paceline-worker."},
         model.program);
   visit(Key{"model.script", "The script's name. `paceline run` sets it.", {}, false}, model.script);
+  visit(Key{"model.init_from",
+            "Name or folder of a run whose trained model gives the first weights. `--init-from` "
+            "sets it.",
+            {},
+            false},
+        model.init_from);
   visit(Key{"data.name",
             "One of `paceline list datasets`, or `table`, which `data.target` implies.", kName},
         data.name);
@@ -103,6 +109,12 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"train.eval_every_samples", "Samples between two evaluations. 0: only at the end."},
         train.eval_every_samples);
   visit(Key{"train.evaluate", "Measures the test accuracy."}, train.evaluate);
+  visit(
+      Key{"train.patience",
+          "Early stopping: the run keeps the model with the lowest test loss, and ends after this "
+          "number of evaluations without a lower one. 0: off.",
+          {0, 1e6}},
+      train.patience);
   visit(Key{"optimizer.name", "sgd, adam or adamw."}, optimizer.config.name);
   visit(Key{"optimizer.lr", "Learning rate.", {0, std::numeric_limits<float>::max(), true}},
         optimizer.lr);

@@ -38,6 +38,8 @@ struct RunFolder {
   std::filesystem::path tensorboard() const { return path / "tensorboard"; }
   std::filesystem::path report() const { return path / "report.html"; }
   std::filesystem::path checkpoints() const { return path / "checkpoints"; }
+  std::filesystem::path best_model() const { return checkpoints() / "best.safetensors"; }
+  std::filesystem::path initial_model() const { return path / "initial.safetensors"; }
   // A host's first worker writes its model here if it ends before the run, or loses the leader.
   std::filesystem::path cached_model() const { return path / "cached-model"; }
   // Holds the net::JoinToken while the run lasts.

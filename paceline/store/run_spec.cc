@@ -408,6 +408,15 @@ Status check_train(const RunSpec& config) {
     return wrong("train.target_accuracy needs an evaluator", "leave train.evaluate at true",
                  "train.evaluate");
   }
+  if (train.patience > 0 && !train.evaluate) {
+    return wrong("train.patience needs an evaluator",
+                 "set train.patience = 0, or leave train.evaluate at true", "train.evaluate");
+  }
+  if (config.is_script() && (train.patience > 0 || !config.model.init_from.empty())) {
+    return wrong("train.patience and model.init_from are only for `paceline train`",
+                 "a script stops early and loads its weights by itself",
+                 train.patience > 0 ? "train.patience" : "model.init_from");
+  }
   return {};
 }
 
@@ -636,6 +645,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.evaluation.every_samples = config.train.eval_every_samples;
   options.evaluation.target_accuracy = config.train.target_accuracy;
   options.evaluation.stop_at_target = config.train.stop_at_target;
+  options.evaluation.patience = config.train.patience;
   options.quorum = {cluster.min_machines, from_seconds(cluster.join_timeout),
                     std::chrono::seconds(15)};
   options.timeouts.start = from_seconds(cluster.start_timeout);

@@ -71,6 +71,9 @@ struct RunSpec {
     // All arguments of `program` for a script. They may hold secrets, so they are never saved or
     // sent to another host.
     std::vector<std::string> arguments;
+    // The run whose trained model gives the first weights. The coordinator never opens this path.
+    // It reads the copy in RunFolder::initial_model().
+    std::string init_from = {};
     bool operator==(const Model&) const = default;
   } model;
   struct Data {
@@ -95,6 +98,7 @@ struct RunSpec {
     bool stop_at_target = false;
     std::uint64_t eval_every_samples = 6000;
     bool evaluate = true;
+    std::uint32_t patience = 0;  // evaluations
     bool operator==(const Train&) const = default;
   } train;
   struct Optimizer {

@@ -26,7 +26,9 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       metrics_(options_, out_),
       roster_(options_, strategy_),
       log_(options_.servers, out_),
-      evaluations_(options_.evaluation.every_samples, first_incarnation(options_.history.term)),
+      evaluations_(options_.evaluation.every_samples, first_incarnation(options_.history.term),
+                   options_.evaluation.keeps_best() ? Evaluations::Purpose::BestModel
+                                                    : Evaluations::Purpose::Curve),
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
       checkpointer_(options_, out_, roster_, strategy_, log_, scripts_, metrics_.stats()),
@@ -82,6 +84,8 @@ void Coordinator::on(const Received& received) {
       if (is_worker) return from_worker(worker, message, payload);
     }
     if constexpr (requires { from_node(from, message); }) from_node(from, message);
+    if constexpr (requires { from_node(from, message, payload); })
+      from_node(from, message, payload);
   };
   std::visit(route, received.message);
 }
@@ -139,6 +143,7 @@ void Coordinator::follow(Startup::Outcome outcome) {
   if (state == nullptr) return;
   startup_.reset();
   options_.history.resume = nullptr;  // The servers have it now.
+  options_.initial_model = nullptr;
   training_.emplace(Training::Parts{options_, out_, roster_, strategy_, log_, evaluations_,
                                     checkpointer_, metrics_},
                     std::move(*state));
@@ -212,6 +217,7 @@ void Coordinator::expel(WorkerId worker) {
 
 void Coordinator::finish(const Stop& stop) {
   if (std::exchange(is_finished_, true)) return;
+  best_.flush();
   if (training_ && !shutdown_) metrics_.record(log_.repeated());
   if (stop.successor != Successor::None) {
     out_.log(stop.exit_code == ExitCode::Ok ? Level::Info : Level::Warning, stop.why);
@@ -443,6 +449,7 @@ void Coordinator::remove_silent() {
 // ---- checkpoints ----
 
 void Coordinator::on(const Saved& saved) {
+  if (saved.is_best) return best_.written(saved);
   checkpointer_.written(saved, !shutdown_ || !shutdown_->has_model());
 }
 
@@ -471,6 +478,7 @@ void Coordinator::advance_move(const Input& input) {
     // The checkpoint may wait behind an earlier update that lacks its norm.
     if (std::holds_alternative<protocol::ShardNorms>(received->message)) on(*received);
   } else if (const auto* saved = std::get_if<Saved>(&input)) {
+    if (saved->is_best) return on(*saved);
     if (!saved->problem.empty()) return stay(saved->problem);
     on(*saved);
     finish({.why = "the parameters move to other servers", .successor = Successor::Generation});
@@ -571,6 +579,18 @@ bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
   return false;
 }
 
+// The run must not begin with random weights if it should begin with those of another run.
+Status Coordinator::check_initial_model(const protocol::Join& join) const {
+  const auto& initial = options_.initial_model;
+  if (options_.history.resume) return {};
+  if (!initial) return fail(initial.error());
+  const Status same = *initial ? has_tensors(**initial, join.tensors) : Status{};
+  if (same) return {};
+  return fail(Code::InvalidArgument,
+              cat("the run of --init-from has another model: ", same.error().what),
+              "use the same model, or leave out --init-from");
+}
+
 void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   if (join.process_id == 0 || shutdown_)
     return;  // The worker learns of the end when the model is saved.
@@ -587,6 +607,8 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   }
   if (startup_ && startup_->defers(worker)) return recovery()->defer(worker, join);
   if (!roster_.has_model()) {
+    if (const Status usable = check_initial_model(join); !usable)
+      return finish({exit_code_of(usable.error()), to_string(usable.error())});
     const std::uint64_t limit = roster_.max_shards(join);
     metrics_.stats().model.max_shards = limit;
     if (0 < limit && limit < options_.servers) {
@@ -684,15 +706,21 @@ void Coordinator::from_worker(WorkerId worker, const protocol::ChunksTaken& take
 
 void Coordinator::from_node(NodeId node, const protocol::Join& join) {
   if (node != kEvaluator || join.process_id == 0) return;
-  if (admission_.admit_evaluator(join) && shutdown_) shutdown_->evaluator_joined();
+  if (!admission_.admit_evaluator(join)) return;
+  if (shutdown_) shutdown_->evaluator_joined();
+  if (options_.evaluation.keeps_best()) try_start();
 }
 
-void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated) {
+void Coordinator::from_node(NodeId node, const protocol::Evaluated& evaluated,
+                            const Payload& weights) {
   if (node != kEvaluator) return;
   const std::optional<EvaluationStats> evaluation = evaluations_.answered(evaluated);
-  if (evaluation && metrics_.evaluated(*evaluation) && options_.evaluation.stop_at_target) {
+  if (!evaluation) return;
+  best_.take(*evaluation, weights);
+  if (metrics_.evaluated(*evaluation) && options_.evaluation.stop_at_target) {
     end({ExitCode::Ok, "the target accuracy is reached"});
   }
+  if (best_.is_out_of_patience()) training_->stop_early();
 }
 
 void Coordinator::from_node(NodeId node, const protocol::Failed& failed) {

@@ -7,6 +7,7 @@
 #include <string>
 
 #include "paceline/core/hang_detector.h"
+#include "paceline/parameter_server/coordinator/best_model.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
 #include "paceline/parameter_server/coordinator/restore.h"
 #include "paceline/parameter_server/coordinator/shutdown.h"
@@ -84,7 +85,7 @@ class Coordinator {
   void from_worker(WorkerId worker, const protocol::ChunksTaken& taken);
   // Messages from anybody.
   void from_node(NodeId node, const protocol::Join& join);
-  void from_node(NodeId node, const protocol::Evaluated& evaluated);
+  void from_node(NodeId node, const protocol::Evaluated& evaluated, const Payload& weights);
   void from_node(NodeId node, const protocol::Failed& failed);
   void from_node(NodeId node, const protocol::Ping& ping);
   void from_node(NodeId node, const protocol::Pong& pong);
@@ -100,6 +101,7 @@ class Coordinator {
   void lose_server(const std::string& why, Successor successor = Successor::Generation);
   bool is_ours(std::uint32_t server, const protocol::Register& message);
   void admit_deferred();
+  Status check_initial_model(const protocol::Join& join) const;
   void begin_move();
   void advance_move(const Input& input);
 
@@ -120,6 +122,7 @@ class Coordinator {
   Roster roster_;
   DecisionLog log_;
   Evaluations evaluations_;
+  BestModel best_{options_, out_, roster_};
   FailureLog failures_;
   FailureDetector detector_;
   HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};

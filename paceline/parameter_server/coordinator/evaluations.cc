@@ -13,7 +13,11 @@ bool Evaluations::is_due(std::uint64_t samples) {
 }
 
 protocol::Evaluate Evaluations::ask(const EvaluationStats& what, bool last) {
-  open_.push_back({{++number_, what.version, last}, what});
+  const protocol::Evaluate question{.number = ++number_,
+                                    .version = what.version,
+                                    .skip_older = last && purpose_ == Purpose::Curve,
+                                    .wants_weights = purpose_ == Purpose::BestModel};
+  open_.push_back({question, what});
   if (every_ > 0 && what.samples > 0)  // A new coordinator does not know the update before.
     open_.back().stats.previous_due =
         previous_samples_.value_or(what.samples - 1) / every_ * every_;
@@ -29,6 +33,7 @@ std::optional<EvaluationStats> Evaluations::answered(const protocol::Evaluated& 
   EvaluationStats stats = open.stats;
   stats.accuracy = answer.accuracy;
   stats.loss = answer.loss;
+  stats.recall = answer.recall;
   return stats;
 }
 
@@ -42,7 +47,7 @@ std::optional<protocol::Evaluate> Evaluations::make_last(Version version) {
   const auto of_version = [&](const Open& each) { return each.question.version == version; };
   const auto found = std::ranges::find_if(open_, of_version);
   if (found == open_.end()) return std::nullopt;
-  found->question.skip_older = true;
+  found->question.skip_older = purpose_ == Purpose::Curve;
   return found->question;
 }
 

@@ -16,11 +16,15 @@ namespace paceline::core::ps {
 class Evaluations {
  public:
   static constexpr std::size_t kWaitingMax = 4;
+  // For BestModel, each answer comes with its weights. The last request then skips no other one,
+  // because any version may be the best.
+  enum class Purpose : bool { Curve, BestModel };
 
   // An evaluation is due after each `every` samples. With 0 only the final model is measured.
   // Requests are numbered from `after` + 1, because the evaluator may know earlier numbers.
-  explicit Evaluations(std::uint64_t every, std::uint64_t after = 0)
-      : every_(every), next_at_(every), number_(after) {}
+  explicit Evaluations(std::uint64_t every, std::uint64_t after = 0,
+                       Purpose purpose = Purpose::Curve)
+      : every_(every), next_at_(every), number_(after), purpose_(purpose) {}
 
   // Call it after each update. Returns true once for each `every` applied samples.
   bool is_due(std::uint64_t samples);
@@ -45,6 +49,7 @@ class Evaluations {
   std::uint64_t every_;
   std::uint64_t next_at_;  // samples
   std::uint64_t number_;
+  Purpose purpose_;
   std::optional<std::uint64_t> samples_;           // After the last update.
   std::optional<std::uint64_t> previous_samples_;  // After the update before.
   std::deque<Open> open_;

@@ -219,6 +219,7 @@ void Metrics::contributed(WorkerId id, bool is_supplied) {
 }
 
 bool Metrics::evaluated(const EvaluationStats& evaluation) {
+  if (!stats_.evaluations.empty()) stats_.evaluations.back().recall = std::vector<double>();
   stats_.evaluations.push_back(evaluation);
   nlohmann::ordered_json line;
   line["seconds"] = to_seconds(evaluation.at);

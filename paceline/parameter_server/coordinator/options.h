@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <vector>
@@ -24,6 +25,10 @@ struct EvaluationOptions {
   std::uint64_t every_samples = 0;  // With 0 the evaluator measures only the final model.
   std::optional<double> target_accuracy = {};  // 0..1
   bool stop_at_target = false;
+  // Number of evaluations in a row without a lower loss that end the run. 0 turns this off.
+  std::uint32_t patience = 0;
+
+  bool keeps_best() const { return enabled && patience > 0; }
 };
 
 struct CoordinatorOptions {
@@ -52,11 +57,18 @@ struct CoordinatorOptions {
   std::string code;
   CheckpointOptions checkpoints;
   RunHistory history;
+  // Weights of another run, with which this run begins. If null, a worker makes the first weights.
+  // An error says why this host lacks them. It matters only if the run has no model of its own yet.
+  Result<std::shared_ptr<const Checkpoint>> initial_model = nullptr;
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
   std::optional<Compression> compression = {};  // For all links. If unset, the run chooses.
   bool takes_over = true;  // The run goes on without a late worker, if the policy allows that.
 
+  // Returns the model that the coordinator gives to empty servers, or null.
+  const Checkpoint* model_for_servers() const {
+    return history.resume ? history.resume.get() : initial_model.value_or(nullptr).get();
+  }
   std::string_view unit() const {
     return stream_unit == StreamUnit::Batches ? "batches" : "samples";
   }

@@ -79,7 +79,10 @@ std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register
   if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
   if (std::exchange(has_examined_servers_, true)) return std::nullopt;
   if (recovery_.do_servers_disagree()) return servers_disagree();
-  if (recovery_.have_servers_trained()) options_.history.resume = nullptr;
+  if (recovery_.have_servers_trained()) {
+    options_.history.resume = nullptr;
+    options_.initial_model = nullptr;
+  }
   return std::nullopt;
 }
 
@@ -97,8 +100,17 @@ Startup::Outcome Startup::advance() {
   const std::uint32_t ready = roster_.ready_count();
   const bool are_enough = options_.start_workers != 0 && ready >= options_.start_workers;
   if (!are_enough && (roster_.awaited_count() > 0 || ready == 0)) return Waiting{};
+  if (awaits_evaluator()) return Waiting{};
   if (std::optional<Outcome> outcome = await_quorum()) return std::move(*outcome);
   return begin();
+}
+
+// A short run may pass its best point while the evaluator still loads its data. After a
+// takeover the run does not wait, because the evaluator may be gone for good.
+bool Startup::awaits_evaluator() const {
+  if (options_.history.restores || recovery_.have_servers_trained()) return false;
+  const Roster::Evaluator& evaluator = roster_.evaluator();
+  return options_.evaluation.keeps_best() && !evaluator.in && !evaluator.is_gone;
 }
 
 std::optional<Startup::Outcome> Startup::await_quorum() {

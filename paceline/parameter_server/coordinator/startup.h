@@ -54,6 +54,7 @@ class Startup {
  private:
   std::optional<Outcome> await_quorum();  // Null: the machines are there.
   std::optional<Stop> give_up_restored_run(const std::optional<Stop>& requested);
+  bool awaits_evaluator() const;
   Outcome begin();
   void regroup(CodeGroup group);
   void stop_awaiting_other_hosts();

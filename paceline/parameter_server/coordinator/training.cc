@@ -56,6 +56,7 @@ void Training::start(const std::optional<Stop>& stop) {
   if (options_.evaluation.stop_at_target && metrics_.stats().target_reached) {
     return end({ExitCode::Ok, "the target accuracy is reached"});
   }
+  if (metrics_.stats().model.has_stopped_early) return stop_early();
   // The workers join by id, so the batches of the first superstep go out in that order.
   for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
     if (roster_.is_ready(id)) enter_policy(id);
@@ -515,6 +516,12 @@ void Training::watch_the_quarantine(ExitCode failure) {
 
 void Training::end(Stop reason) {
   if (!ending_) ending_ = std::move(reason);
+}
+
+void Training::stop_early() {
+  if (ending_) return;
+  metrics_.stats().model.has_stopped_early = true;
+  end({ExitCode::Ok, "the test loss has stopped falling"});
 }
 
 }  // namespace paceline::core::ps

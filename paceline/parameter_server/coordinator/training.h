@@ -79,6 +79,7 @@ class Training {
   void checkpoint();             // Takes a checkpoint now.
   void request_checkpoint();     // The same, once the main script has sent its state.
   void evaluate_last();
+  void stop_early();  // Ends the run successfully, unless it is ending already.
 
   // ---- the end
   // Ends training. The first reason counts.

@@ -10,6 +10,16 @@ namespace {
 
 constexpr Duration kEvaluatorTick = std::chrono::milliseconds(500);
 
+// Returns null if there are no shards.
+Payload concatenate(const std::vector<Payload>& shards) {
+  std::size_t size = 0;
+  for (const Payload& shard : shards) size += size_of(shard);
+  if (size == 0) return nullptr;
+  const std::unique_ptr<Draft> whole = make_memory_draft(size);
+  for (const Payload& shard : shards) whole->append(shard->bytes());
+  return whole->finish();
+}
+
 }  // namespace
 
 Evaluator::Evaluator(EvaluatorOptions options) : options_(std::move(options)) {}
@@ -83,7 +93,8 @@ void Evaluator::take(NodeId from, const protocol::Evaluate& evaluate) {
     std::erase_if(tasks_, [&](const Task& task) { return task.what.number < skipped_; });
   }
   if (evaluate.number < skipped_) return;
-  if (answer_ && answer_->number == evaluate.number) return out_.send(kCoordinator, *answer_);
+  if (answer_ && answer_->number == evaluate.number)
+    return out_.send(kCoordinator, *answer_, answer_weights_);
   if (answer_ && answer_->number > evaluate.number) return;
   if (measuring_ && measuring_->number == evaluate.number) return;
   const bool known = std::ranges::any_of(
@@ -126,6 +137,7 @@ void Evaluator::measure_next() {
   tasks_.erase(tasks_.begin(), gathered);
   Task& task = tasks_.front();
   measuring_ = task.what;
+  if (task.what.wants_weights) measuring_parameters_ = task.parameters;
   out_.emit(Measure{task.what.number, std::move(task.parameters)});
   tasks_.pop_front();
 }
@@ -134,10 +146,11 @@ void Evaluator::on(const Measured& measured) {
   if (!measuring_ || measuring_->number != measured.number) return;
   if (!measured.error.empty())
     return stop(ExitCode::Failed, cat("no evaluation: ", measured.error));
-  answer_ =
-      protocol::Evaluated{measured.number, measuring_->version, measured.accuracy, measured.loss};
+  answer_ = protocol::Evaluated{measured.number, measuring_->version, measured.accuracy,
+                                measured.loss, measured.recall};
+  answer_weights_ = concatenate(std::exchange(measuring_parameters_, {}));
   measuring_.reset();
-  out_.send(kCoordinator, *answer_);
+  out_.send(kCoordinator, *answer_, answer_weights_);
   measure_next();
 }
 

@@ -74,7 +74,9 @@ class Evaluator {
   std::deque<Task> tasks_;                     // Sorted by number.
   std::vector<Early> early_;                   // Parameters that arrived before their request.
   std::optional<protocol::Evaluated> answer_;  // Kept for a repeated request.
+  Payload answer_weights_;                     // Null unless its request wants them.
   std::optional<protocol::Evaluate> measuring_;
+  std::vector<Payload> measuring_parameters_;  // Empty unless the request wants the weights.
 };
 
 }  // namespace paceline::core::ps

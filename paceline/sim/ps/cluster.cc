@@ -291,6 +291,7 @@ void Cluster::carry_out(Pid pid, core::Measure& measure) {
   } else if (const auto result = options_.evaluation->evaluate(all)) {
     measured.accuracy = result->accuracy;
     measured.loss = result->loss;
+    measured.recall = result->recall;
   } else {
     measured.error = to_string(result.error());
     source_failed(pid, cat("no evaluation: ", measured.error));
@@ -318,7 +319,12 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
     return hosts_.say(pid, core::agent::CacheSaved{checkpoint.saved_progress()});
   }
   if (options_.saved) options_.saved(save);
-  const bool is_last = save.when != core::Save::When::Running;
+  if (save.when == core::Save::When::Best) {  // No simulated disk keeps it.
+    world_.plan(world_.now() + scenario_.evaluation,
+                [this, pid] { deliver(pid, core::Saved{.is_best = true}); });
+    return;
+  }
+  const bool is_last = save.is_last();
   const bool is_full = !is_last && rng_.chance(1, 8);
   const Duration takes = is_last && !has_faults() ? Duration{} : scenario_.evaluation;
   world_.plan(world_.now() + takes, [this, pid, is_full, is_last, write] {

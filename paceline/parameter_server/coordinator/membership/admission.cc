@@ -23,7 +23,7 @@ void Admission::configure(std::uint32_t server) {
   const auto message = roster_.configure(server);
   if (!message) return;
   out_.send(server_node(server), *message);
-  if (options_.history.resume && !restored_at_[server]) restore(server, *message);
+  if (options_.model_for_servers() && !restored_at_[server]) restore(server, *message);
 }
 
 void Admission::configure_all() {
@@ -32,7 +32,7 @@ void Admission::configure_all() {
 
 void Admission::restore(std::uint32_t server, const protocol::Configure& configure) {
   restored_at_[server] = detector_.last_ping();
-  const Checkpoint& checkpoint = *options_.history.resume;
+  const Checkpoint& checkpoint = *options_.model_for_servers();
   const Payload part = part_of(checkpoint, roster_.tensors(), configure.begin, configure.count,
                                configure.optimizer_configs, options_.make_draft);
   const bool has_state = size_of(part) > configure.count * sizeof(float);

@@ -374,7 +374,7 @@ std::optional<protocol::Welcome> Roster::welcome(NodeId node) {
 
 // All models begin alike, so any trusted worker will do. This prefers one of this host.
 std::optional<WorkerId> Roster::choose_initialiser() {
-  if (all_initialised() || options_.history.resume) return {};
+  if (all_initialised() || options_.model_for_servers()) return {};
   if (initialiser_ && is_in(*initialiser_)) return initialiser_;
   auto candidates = members();
   std::erase_if(candidates, [&](WorkerId id) {
