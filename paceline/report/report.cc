@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/report/history/history.h"
 #include "paceline/report/json_field.h"
+#include "paceline/report/scores.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
 
@@ -162,6 +163,10 @@ constexpr Row kRows[] = {
     {"time to target", to_target},
     {"test accuracy", accuracy},
     {"test loss", [](const Json& s) { return with_version(s, shown(number(s, "test_loss"), 4)); }},
+    {"R²", [](const Json& s) { return shown(number(s, "r2"), 3); }},
+    {"baseline", baseline_text},
+    {"recall", recall_text},
+    {"best model", best_model_text},
     {"training loss", [](const Json& s) { return shown(number(s, "train_loss"), 4); }},
     {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, "s"); }},
     {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, "s"); }},
@@ -255,8 +260,8 @@ Json history_of_evaluations(const Json& summary) {
   return history.to_json();
 }
 
-// Returns a sentence for the run's error, for skipped evaluations, and for each alert, lost process
-// and skipped batch.
+// Returns a sentence for the run's error, for doubts about its model, and for each alert, lost
+// process and skipped batch.
 std::vector<std::string> troubles(const Json& summary) {
   std::vector<std::string> out;
   const Json& error = field(summary, "error");
@@ -264,8 +269,10 @@ std::vector<std::string> troubles(const Json& summary) {
     out.push_back(to_string(Error{
         .what = text(error, "what"), .fix = text(error, "fix"), .where = text(error, "where")}));
   }
-  if (std::string problem = text(summary, "target_problem"); !problem.empty())
-    out.push_back(std::move(problem));
+  for (const std::string& problem : {baseline_warning(summary), text(summary, "best_problem"),
+                                     text(summary, "target_problem")}) {
+    if (!problem.empty()) out.push_back(problem);
+  }
   for (std::string& alert : alert_lines(summary)) out.push_back(std::move(alert));
   for (const Json& failure : list(summary, "failures")) {
     const std::string why = text(failure, "text");
@@ -305,7 +312,12 @@ std::string brief_text(const Json& summary, const std::string& report_file) {
   const bool has_target = number(summary, "target_accuracy").has_value();
   const bool has_only_loss = number(summary, "test_loss") && !number(summary, "test_accuracy");
   const std::set<std::string> heads{has_target ? "time to target" : "training loss",
-                                    has_only_loss ? "test loss" : "test accuracy", "time",
+                                    has_only_loss ? "test loss" : "test accuracy",
+                                    "R²",
+                                    "baseline",
+                                    "recall",
+                                    "best model",
+                                    "time",
                                     "traffic saved"};
   const ReportRun run{.summary = summary};
   Table table(std::vector<Table::Column>(2));

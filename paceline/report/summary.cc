@@ -1,6 +1,8 @@
 #include "paceline/report/summary.h"
 
 #include <algorithm>
+#include <cmath>
+#include <filesystem>
 #include <utility>
 
 #include <nlohmann/json.hpp>
@@ -12,6 +14,7 @@
 #include "paceline/core/alerts.h"
 #include "paceline/core/verdict.h"
 #include "paceline/report/json_field.h"
+#include "paceline/report/scores.h"
 #include "paceline/report/stalls.h"
 
 namespace paceline::report {
@@ -85,6 +88,66 @@ std::string why_not_measured(const store::RunSpec& config, const core::RunStats&
     if (each->node == kEvaluator) return cat("the evaluator was lost: ", each->text);
   }
   return exit_code == ExitCode::Ok ? "the evaluator did not answer" : "the run ended early";
+}
+
+// Says why a better model than `outcome.best` may have existed.
+std::string why_best_is_uncertain(const store::RunSpec& config, const core::RunStats& stats,
+                                  const RunOutcome& outcome) {
+  if (config.train.patience == 0) return {};
+  const core::EvaluationStats* const last = last_evaluation(stats);
+  const core::EvaluationStats* const kept = outcome.best ? &*outcome.best->evaluation : last;
+  if (kept == nullptr) return {};
+  const core::EvaluationStats* lowest = kept;
+  for (const core::EvaluationStats& each : stats.evaluations) {
+    if (each.loss && std::isfinite(*each.loss) && each.loss < lowest->loss) lowest = &each;
+  }
+  if (lowest != kept) {
+    return cat("the model after ", lowest->samples, " samples had a lower test loss, ",
+               fixed(*lowest->loss, 4), ", but this machine does not have its file");
+  }
+  const bool is_last_measured = last != nullptr && last->version == stats.model.saved;
+  if (!outcome.best || is_last_measured || outcome.exit_code != ExitCode::Ok) return {};
+  return cat("the last model was not compared with the best one: ",
+             why_not_measured(config, stats, outcome.exit_code));
+}
+
+Json best_json(const core::Checkpoint& best) {
+  const double epoch = static_cast<double>(best.samples) / static_cast<double>(best.dataset_size);
+  return {{"samples", best.samples}, {"epoch", epoch}};
+}
+
+// Returns the fields about the run's result. That is its best model if it has one.
+Json model_json(const store::RunSpec& config, const core::RunStats& stats,
+                const RunOutcome& outcome) {
+  const core::Checkpoint* const best = outcome.best.get();
+  const core::EvaluationStats* const evaluation =
+      best ? &*best->evaluation : last_evaluation(stats);
+  const bool is_saved = !outcome.saved.model.empty();
+  const auto last_file =
+      store::RunFolder{outcome.saved.elsewhere}.checkpoints() / outcome.saved.model;
+  const Json last = is_saved ? Json(last_file.string()) : Json();
+  const bool is_measured = evaluation != nullptr && evaluation->version == stats.model.saved;
+  Json out;
+  out["test_accuracy"] = evaluation == nullptr ? Json() : or_null(evaluation->accuracy);
+  out["test_loss"] = evaluation == nullptr ? Json() : or_null(evaluation->loss);
+  out.update(scores_json(outcome.data, evaluation));
+  out["best"] = best ? best_json(*best) : Json();
+  out["stopped_early"] = stats.model.has_stopped_early;
+  out["best_problem"] = or_null(why_best_is_uncertain(config, stats, outcome));
+  out["evaluated_version"] = evaluation == nullptr ? Json() : Json(evaluation->version);
+  out["saved_version"] = is_saved ? or_null(stats.model.saved) : Json();
+  out["evaluation_problem"] = best || !is_saved || is_measured || config.is_script()
+                                  ? Json()
+                                  : Json(why_not_measured(config, stats, outcome.exit_code));
+  out["model_file"] = last;
+  out["last_model_file"] = last;
+  out["model_problem"] = is_saved ? Json() : or_null(outcome.saved.problem);
+  if (best) {
+    out["saved_version"] = best->version;
+    out["model_file"] =
+        std::filesystem::path(best->file).lexically_proximate(outcome.folder).string();
+  }
+  return out;
 }
 
 // Training never waits for the evaluator, which skips versions while it starts or is busy. Any
@@ -510,8 +573,6 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
     return to_seconds(worker.waited) / *seconds;
   };
   const auto steps = [](const core::WorkerStats& worker) -> Json { return worker.steps; };
-  const core::EvaluationStats* evaluation = last_evaluation(stats);
-  const bool is_saved = !outcome.saved.model.empty();
   const auto as_samples = [&](const Json& count) { return config.is_script() ? Json() : count; };
   std::optional<double> to_target;
   if (stats.target_reached) to_target = to_seconds(*stats.target_reached);
@@ -547,18 +608,7 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["target_accuracy"] = or_null(config.train.target_accuracy);
   out["seconds_to_target"] = or_null(to_target);
   out["target_problem"] = or_null(why_target_is_uncertain(config, stats));
-  out["test_accuracy"] = evaluation == nullptr ? Json(nullptr) : or_null(evaluation->accuracy);
-  out["test_loss"] = evaluation == nullptr ? Json(nullptr) : or_null(evaluation->loss);
-  out["evaluated_version"] = evaluation == nullptr ? Json(nullptr) : Json(evaluation->version);
-  out["saved_version"] = is_saved ? or_null(stats.model.saved) : Json(nullptr);
-  const bool is_measured = evaluation != nullptr && evaluation->version == stats.model.saved;
-  out["evaluation_problem"] = !is_saved || is_measured || config.is_script()
-                                  ? Json(nullptr)
-                                  : Json(why_not_measured(config, stats, outcome.exit_code));
-  const auto model_file =
-      store::RunFolder{outcome.saved.elsewhere}.checkpoints() / outcome.saved.model;
-  out["model_file"] = is_saved ? Json(model_file.string()) : Json(nullptr);
-  out["model_problem"] = is_saved ? Json(nullptr) : or_null(outcome.saved.problem);
+  out.update(model_json(config, stats, outcome));
   out["machines"] = list_of(stats.workers, machine_json);
   out["steps"] = list_of(stats.workers, steps);
   const double computed = computed_samples(stats);

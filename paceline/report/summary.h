@@ -1,5 +1,7 @@
 #pragma once
 
+#include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -9,6 +11,7 @@
 
 #include "paceline/base/exit_code.h"
 #include "paceline/base/result.h"
+#include "paceline/core/checkpoint.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"
@@ -18,6 +21,17 @@ namespace paceline::report {
 
 using Json = nlohmann::ordered_json;
 
+// The summary compares a model's score with these facts about its data.
+struct DataFacts {
+  std::vector<std::string> labels;          // [classes] Empty for a regression.
+  std::vector<std::uint64_t> class_counts;  // [classes] training samples
+  // Scores on the test samples of a model that always predicts the training set's class shares, or
+  // the mean of its targets.
+  std::optional<double> baseline_accuracy;
+  std::optional<double> baseline_loss;
+  std::uint64_t train_samples = 0;
+};
+
 // A RunOutcome holds what the coordinator's statistics do not say.
 struct RunOutcome {
   std::string run;  // The name of the run's folder.
@@ -26,6 +40,11 @@ struct RunOutcome {
   std::optional<Error> error;           // Why the run has failed.
   store::SavedFiles saved;
   std::optional<double> logged_loss = {};  // The last loss that a script has logged.
+  // The best model as store::read_best_model() has found it after the run, or null. The summary
+  // describes this file, so it never claims a model that was lost or not written.
+  std::shared_ptr<const core::Checkpoint> best = {};
+  std::filesystem::path folder = {};  // The run's folder.
+  std::optional<DataFacts> data = {};
 };
 
 std::string_view to_string(protocol::Mode mode);  // "exact"
