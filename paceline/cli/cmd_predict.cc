@@ -18,15 +18,14 @@ namespace {
 Result<train::Predictions> predictions_of(const PredictArgs& args) {
   const auto run = store::find_run(args.dir, args.run);
   if (!run) return fail(run.error());
-  const std::filesystem::path newest =
-      store::find_newest_checkpoint(store::model_folders(*run)).folder;
-  const auto model =
-      store::read_newest_checkpoint(newest.empty() ? run->checkpoints() : newest,
-                                    [](const Error& damage) { launch::notify(to_string(damage)); });
+  const auto model = store::read_trained_model(
+      *run, [](const Error& damage) { launch::notify(to_string(damage)); });
   if (!model) return fail(model.error());
-  const report::Json summary =
-      report::read_summary({newest.parent_path()}).value_or(report::Json());
-  if (stem_of((*model)->file) != "final" || !report::field(summary, "error").is_null())
+  const store::RunFolder host{std::filesystem::path((*model)->file).parent_path().parent_path()};
+  const report::Json summary = report::read_summary(host).value_or(report::Json());
+  const bool is_complete = (*model)->evaluation ? report::field(summary, "exit_code") == 0
+                                                : stem_of((*model)->file) == "final";
+  if (!is_complete || !report::field(summary, "error").is_null())
     launch::notify(cat("the run has not finished successfully; using ", (*model)->file));
   return train::predict(**model, args.file);
 }

@@ -33,6 +33,10 @@ Status check_training(const launch::TrainArgs& args) {
     return fail(Code::InvalidArgument, "CONFIG, --data or a worker program is required",
                 "see: paceline train --help", "train");
   }
+  if (names_run && args.init_from) {
+    return fail(Code::InvalidArgument, "a resumed run has weights of its own",
+                "leave out --init-from, or --resume", "--init-from");
+  }
   if (args.workers == 0U)
     return fail(Code::InvalidArgument, "each machine needs a worker", "take 1 or more", "-np");
   if (auto ok = check_kind_of_config(args.config); !ok) return ok;
@@ -68,6 +72,7 @@ Result<store::RunSpec> spec_of_model(launch::RunArgs args, launch::Workers worke
 // Returns the spec before it is known which process begins the run, and from which checkpoint.
 Result<store::RunSpec> preliminary_spec(launch::RunArgs args) {
   if (args.resume == "auto" || !args.config.empty()) args.resume.clear();
+  args.init_from = "";  // Only the machine that begins the run needs that model.
   launch::add_settings(args, args.set);
   return spec_of_model(std::move(args), launch::Workers::MayGrow);
 }

@@ -173,6 +173,8 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
                      &args.workers});
   options.push_back(on_option(args));
   options.push_back(resume_option(args));
+  options.push_back({"--init-from RUN", "Starts a new run from the weights of that run's model",
+                     &args.init_from});
   add_group(options, "Tables and built-in models", table_options(args));
   add_group(options, "Other machines", open_options(args));
   add_group(options, "Hosts of --on", ssh_options(args.ssh));

@@ -33,7 +33,8 @@ struct ConfigArgs {
   bool main_first = false;
   bool torchrun_env = false;
   std::optional<std::string> code;
-  std::string resume;  // Name of a run.
+  std::optional<std::string> init_from;  // Name of a run.
+  std::string resume;                    // The same.
   bool json = false;
   bool verbose = false;
 };

@@ -14,6 +14,7 @@
 #include "paceline/launch/console/page.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
+#include "paceline/launch/initial_model.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
@@ -43,8 +44,29 @@ using runtime::HostResult;
 
 // ---- before the run ----
 
-// Makes the run's folder, with the spec and with the checkpoint that the run goes on from. The
-// paths that workers open become absolute, so that a worker may change its working directory.
+void notify_of_damage(const Error& damage) { notify(to_string(damage)); }
+
+// Without train.patience nothing would replace the best model, and it would hide the new result.
+Status adopt_models(const store::RunSpec& config, const store::RunFolder& from,
+                    const store::RunFolder& to) {
+  const Status adopted = store::adopt_checkpoints(from.checkpoints(), to.checkpoints());
+  if (!adopted || config.train.patience == 0) return adopted;
+  return store::adopt_best_model(from, to, notify_of_damage);
+}
+
+// The copy has only the weights, so the optimizer, the budget and the sample order begin afresh.
+Status write_initial_model(const store::RunSpec& config, const core::Checkpoint& trained,
+                           const store::RunFolder& folder) {
+  const core::Checkpoint weights{.shards = trained.shards,
+                                 .tensors = trained.tensors,
+                                 .inputs = trained.inputs,
+                                 .dataset_size = trained.dataset_size};
+  notify(cat("starting from the weights in ", trained.file));
+  return store::write_weights(folder.initial_model(), weights, config.unit());
+}
+
+// Makes the run's folder, with the spec and with the model that the run goes on from. The paths
+// that workers open become absolute, so that a worker may change its working directory.
 Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& follows,
                                      bool is_aside) {
   for (std::string* path : {&config.data.path, &config.model.program}) {
@@ -60,11 +82,22 @@ Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& 
     if (!found) return found;
     before = std::move(*found);
   }
+  std::shared_ptr<const core::Checkpoint> initial;
+  if (!config.model.init_from.empty() && follows.empty()) {
+    const auto run = find_initial_run(config);
+    if (!run) return fail(run.error());
+    config.model.init_from = *run;
+    const auto model = read_initial_model(config);
+    if (!model) return fail(model.error());
+    initial = *model;
+  }
   os::block_stop_signals();  // A run that has a folder must live to write its summary.
   auto folder = store::make_run_folder(config, std::chrono::system_clock::now(), follows, is_aside);
-  if (!folder || !before) return folder;
-  const Status adopted = store::adopt_checkpoints(before->checkpoints(), folder->checkpoints());
-  return adopted ? folder : fail(adopted.error());
+  if (!folder) return folder;
+  Status filled;
+  if (before) filled = adopt_models(config, *before, *folder);
+  if (initial && filled) filled = write_initial_model(config, *initial, *folder);
+  return filled ? folder : fail(filled.error());
 }
 
 // Tells the job's other processes of this host. The first host adds its keys once its port is open.
@@ -228,6 +261,14 @@ store::RunFolder folder_of_the_model(const HostResult& result) {
   return result.saved.elsewhere.empty() ? result.folder : store::RunFolder{result.saved.elsewhere};
 }
 
+std::shared_ptr<const core::Checkpoint> best_model_of(const store::RunSpec& config,
+                                                      const HostResult& result) {
+  if (config.train.patience == 0) return nullptr;
+  const auto best = store::read_best_model(result.folder, notify_of_damage);
+  if (!best && best.error().code != Code::NotFound) notify_of_damage(best.error());
+  return best.value_or(nullptr);
+}
+
 report::Json summary_of(store::RunSpec config, const HostResult& result) {
   config.cluster.servers = result.servers;
   return report::summary_json(config, result.stats,
@@ -236,7 +277,9 @@ report::Json summary_of(store::RunSpec config, const HostResult& result) {
                                .setup_seconds = result.setup_seconds,
                                .error = result.error,
                                .saved = result.saved,
-                               .logged_loss = report::number(result.status, "train_loss")});
+                               .logged_loss = report::number(result.status, "train_loss"),
+                               .best = best_model_of(config, result),
+                               .folder = result.folder.path});
 }
 
 // Writes the summary and the report into the folder that has the model.
@@ -386,8 +429,14 @@ void say_result_of_model(const Hosting& hosting, const HostResult& result,
   }
   std::fflush(stdout);
   // An error before training began says itself why there is no model.
-  if (!result.error || result.setup_seconds)
-    notify(where_the_model_is(hosting, result, "the model is in "));
+  if (result.error && !result.setup_seconds) return;
+  if (!report::field(summary, "best").is_object())
+    return notify(where_the_model_is(hosting, result, "the model is in "));
+  const std::filesystem::path best = result.folder.path / report::text(summary, "model_file");
+  const bool is_all_here = result.saved.is_complete && result.exit_code == ExitCode::Ok;
+  notify(cat(
+      "the model is in ", best.lexically_normal().string(),
+      is_all_here ? "" : cat("; ", where_the_model_is(hosting, result, "the last one is in "))));
 }
 
 void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {

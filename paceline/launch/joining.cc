@@ -113,6 +113,8 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   if (const Status fits = check_own_settings(*spec, *run, args); !fits) return fail(fits.error());
   spec->cluster.workers = script.workers;  // As granted by the run.
   if (spec->is_script()) return spec;
+  // If this host leads before the run has a model, it must know that random weights would be wrong.
+  spec->model.init_from = run->model.init_from.empty() ? "" : "(on the first machine)";
   return check_worker_program(*spec).and_then([&] { return check_data(*spec); }).and_then([&] {
     return spec;
   });

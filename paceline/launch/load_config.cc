@@ -6,6 +6,7 @@
 
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/launch/initial_model.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/table_defaults.h"
 #include "paceline/parameter_server/push/coded/library.h"
@@ -106,6 +107,7 @@ Status check_table_model(const store::RunSpec& config, const train::Schema& sche
                 "leave out train.target_accuracy", "train.target_accuracy");
   }
   if (auto ok = check_resumed_table(config, schema, *tensors); !ok) return ok;
+  if (auto ok = check_initial_model(config, *tensors); !ok) return ok;
   return check_shards(config, *tensors, workers);
 }
 
@@ -125,6 +127,7 @@ Status check_names(const store::RunSpec& config, Workers workers) {
   const auto layers = train::layers_of(config.model.name, (*data)->shape, (*data)->classes);
   if (!layers) return fail_at(layers.error(), "model.name");
   if (auto ok = check_shards(config, train::tensors(*layers), workers); !ok) return ok;
+  if (auto ok = check_initial_model(config, train::tensors(*layers)); !ok) return ok;
   if (!(*data)->has_files() && !config.data.path.empty()) {
     return fail(Code::InvalidArgument, cat((*data)->name, " is generated, and reads no files"),
                 "leave out data.path, or data.name", "data.path");
@@ -161,6 +164,9 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (args.task) overrides.push_back({"data.task", *args.task, "--task"});
   if (args.hidden) overrides.push_back({"model.name", cat("mlp:", *args.hidden), "--hidden"});
   if (args.epochs) overrides.push_back({"train.epochs", *args.epochs, "--epochs"});
+  if (args.init_from) overrides.push_back({"model.init_from", *args.init_from, "--init-from"});
+  // A resumed run has weights of its own.
+  if (!args.resume.empty()) overrides.push_back({"model.init_from", "", "--resume"});
   if (args.sync) overrides.push_back({"sync.policy", *args.sync, "--sync"});
   if (args.split_batches)
     overrides.push_back({"sync.split_batches", *args.split_batches, "--split-batches"});
@@ -280,6 +286,7 @@ void drop_programs_and_paths(store::RunSpec& spec) {
   spec.run.resume.clear();
   std::erase_if(spec.run.id, [](char c) { return c == '/' || c == '\0'; });  // W&B names a folder.
   spec.model.program.clear();
+  spec.model.init_from.clear();
   spec.data.path.clear();
   if (spec.data.has_target_file()) spec.data.target.clear();
 }

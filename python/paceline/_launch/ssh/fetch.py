@@ -103,7 +103,8 @@ def fetch_from(
         folder = part.rename(next(name for name in names if not os.path.lexists(name)))
     places = []
     if (model := folder / "checkpoints/final.safetensors").exists():
-        places.append(f"the model is in {model}")
+        best = model.with_name("best.safetensors")
+        places.append(f"the model is in {best if best.exists() else model}")
     elif model.parent.exists():
         advice = "" if _is_complete(run) else f"; --resume {run.name} goes on from the newest one"
         places.append(f"an unfinished model is in {model.parent}{advice}")
