@@ -53,12 +53,14 @@ double samples_of_class(const Json& entry) { return number(entry, "samples").val
 Json scores_json(const std::optional<DataFacts>& data, const core::EvaluationStats* evaluation) {
   const DataFacts facts = data.value_or(DataFacts{});
   const core::EvaluationStats scores = evaluation ? *evaluation : core::EvaluationStats{};
-  return {{"baseline_accuracy", or_null(facts.baseline_accuracy)},
-          {"baseline_loss", or_null(facts.baseline_loss)},
-          {"beats_baseline", or_null(beats_baseline(facts, scores))},
-          {"r2", or_null(r2_of(facts, scores))},
-          {"train_samples", data ? Json(facts.train_samples) : Json()},
-          {"classes", classes_json(facts, scores.recall)}};
+  Json out;
+  out["baseline_accuracy"] = or_null(facts.baseline_accuracy);
+  out["baseline_loss"] = or_null(facts.baseline_loss);
+  out["beats_baseline"] = or_null(beats_baseline(facts, scores));
+  out["r2"] = or_null(r2_of(facts, scores));
+  out["train_samples"] = data ? Json(facts.train_samples) : Json();
+  out["classes"] = classes_json(facts, scores.recall);
+  return out;
 }
 
 std::string baseline_text(const Json& summary) {

@@ -116,6 +116,10 @@ Json best_json(const core::Checkpoint& best) {
   return {{"samples", best.samples}, {"epoch", epoch}};
 }
 
+std::string path_in(const std::filesystem::path& folder, const std::filesystem::path& file) {
+  return file.lexically_proximate(folder).string();
+}
+
 // Returns the fields about the run's result. That is its best model if it has one.
 Json model_json(const store::RunSpec& config, const core::RunStats& stats,
                 const RunOutcome& outcome) {
@@ -135,18 +139,15 @@ Json model_json(const store::RunSpec& config, const core::RunStats& stats,
   out["stopped_early"] = stats.model.has_stopped_early;
   out["best_problem"] = or_null(why_best_is_uncertain(config, stats, outcome));
   out["evaluated_version"] = evaluation == nullptr ? Json() : Json(evaluation->version);
-  out["saved_version"] = is_saved ? or_null(stats.model.saved) : Json();
+  out["saved_version"] = best       ? Json(best->version)
+                         : is_saved ? or_null(stats.model.saved)
+                                    : Json();
   out["evaluation_problem"] = best || !is_saved || is_measured || config.is_script()
                                   ? Json()
                                   : Json(why_not_measured(config, stats, outcome.exit_code));
-  out["model_file"] = last;
+  out["model_file"] = best ? Json(path_in(outcome.folder, best->file)) : last;
   out["last_model_file"] = last;
   out["model_problem"] = is_saved ? Json() : or_null(outcome.saved.problem);
-  if (best) {
-    out["saved_version"] = best->version;
-    out["model_file"] =
-        std::filesystem::path(best->file).lexically_proximate(outcome.folder).string();
-  }
   return out;
 }
 

@@ -49,9 +49,10 @@ def test_summary():
     assert first_column(section(JSON, "How a run trains")) == assigned(
         "paceline/report/summary.cc", "out", "Json training_json", "std::string speedup_text"
     )
-    assert first_column(section(JSON, "summary.json")) == assigned(
-        "paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text"
-    )
+    fields = assigned("paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
+    fields += assigned("paceline/report/summary.cc", "out", "Json model_json", "why_target_is_uncertain")
+    fields += assigned("paceline/report/scores.cc", "out", "Json scores_json", "std::string baseline_text")
+    assert sorted(first_column(section(JSON, "summary.json"))) == sorted(fields)
 
 
 def test_metrics():
