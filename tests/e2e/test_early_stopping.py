@@ -46,7 +46,7 @@ def test_a_run_stops_early_and_other_runs_go_on_from_its_best_model(tmp_path, mo
     pathlib.Path("run.toml").write_text(CONFIG)
     first, summary, text = train("run.toml")
     best = weights(first, "best")
-    lowest = min(summary["accuracy"], key=lambda each: each["loss"])
+    lowest = min(summary["accuracy"], key=lambda evaluation: evaluation["loss"])
     assert summary["stopped_early"] and summary["samples"] < 1_000_000
     assert (summary["test_loss"], summary["best"]["samples"]) == (lowest["loss"], lowest["samples"])
     assert "the run stopped early" in text and "checkpoints/best.safetensors\n" in text

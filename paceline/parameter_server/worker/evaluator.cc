@@ -11,7 +11,7 @@ namespace {
 constexpr Duration kEvaluatorTick = std::chrono::milliseconds(500);
 
 // Returns null if there are no shards.
-Payload concatenate(const std::vector<Payload>& shards) {
+Payload join_shards(const std::vector<Payload>& shards) {
   std::size_t size = 0;
   for (const Payload& shard : shards) size += size_of(shard);
   if (size == 0) return nullptr;
@@ -148,7 +148,7 @@ void Evaluator::on(const Measured& measured) {
     return stop(ExitCode::Failed, cat("no evaluation: ", measured.error));
   answer_ = protocol::Evaluated{measured.number, measuring_->version, measured.accuracy,
                                 measured.loss, measured.recall};
-  answer_weights_ = concatenate(std::exchange(measuring_parameters_, {}));
+  answer_weights_ = join_shards(std::exchange(measuring_parameters_, {}));
   measuring_.reset();
   out_.send(kCoordinator, *answer_, answer_weights_);
   measure_next();

@@ -261,8 +261,6 @@ TEST(NativeSource, AGradientDependsOnNothingButItsTask) {
 #if defined(__SSE2__) && !defined(__AVX__) && !defined(__FMA__)
 // Every compiler, every level of optimisation, every x86-64 processor with AVX2.
 TEST(NativeSource, HasTheSameBitsOnEveryMachine) {
-  if (!has_fused_multiply_add(supported_instruction_sets().back()))
-    GTEST_SKIP() << "this processor has no fused multiply-add";
   const auto source = make_source("mlp", noise_data({1, 28, 28}, 10, 64));
   std::vector<float> flat(source->parameter_count());
   source->initial_parameters(flat);
@@ -271,6 +269,9 @@ TEST(NativeSource, HasTheSameBitsOnEveryMachine) {
     answer = ask(*source, flat, range(51));
     for (std::size_t i = 0; i < flat.size(); ++i) flat[i] -= 0.1F * answer.gradient[i];
   }
+  EXPECT_NEAR(answer.loss, 0.55416524F, 1e-4);
+  if (!has_fused_multiply_add(supported_instruction_sets().back()))
+    return;  // Its last bits differ.
   EXPECT_EQ(answer.loss, 0.55416524F);
   EXPECT_EQ(sha256_hex(std::as_bytes(std::span(answer.gradient))),
             "ca3c0f1aa2f2a64e7dbcf67e852cecb81b6ebfcf947970dae3c061ebff38580c");
