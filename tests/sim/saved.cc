@@ -27,7 +27,7 @@ namespace {
 
 PACELINE_ENUM(Role, Coordinator, Server, Worker, Evaluator)
 PACELINE_ENUM(Compression, Float32, BFloat16, Sparse, Int8, Int4)
-PACELINE_ENUM(optim::LrScale, PerSample, PerUpdate)
+PACELINE_ENUM(optim::LrScale, PerSample, PerUpdate, SqrtWorkers)
 PACELINE_ENUM(optim::MomentumScale, None, Backdated)
 PACELINE_ENUM(optim::ScheduleName, Constant, Cosine)
 PACELINE_ENUM(core::ps::StreamUnit, Samples, Batches)

@@ -16,7 +16,8 @@ constexpr Named<ScheduleName> kSchedules[] = {{"constant", ScheduleName::Constan
                                               {"step", ScheduleName::Step},
                                               {"cosine", ScheduleName::Cosine}};
 constexpr Named<LrScale> kLrScales[] = {{"per_sample", LrScale::PerSample},
-                                        {"per_update", LrScale::PerUpdate}};
+                                        {"per_update", LrScale::PerUpdate},
+                                        {"sqrt_workers", LrScale::SqrtWorkers}};
 
 // Returns the factor by which the schedule multiplies the learning rate, without the warm-up.
 double decay(const Schedule& schedule, double share) {

@@ -36,9 +36,12 @@ double lr_at(const Schedule& schedule, double base_lr, double share_applied);
 enum class LrScale {
   PerSample,  // lr m / M: equal samples move equally far, under every policy
   PerUpdate,  // lr for an update of any size, as in the papers
+  // PerSample, times the square root of the batches in a step. More workers make fewer and less
+  // noisy steps, and this rule keeps Adam's progress per sample (Malladi et al. 2022).
+  SqrtWorkers,
 };
 
-// Accepts "per_sample" and "per_update".
+// Accepts "per_sample", "per_update" and "sqrt_workers".
 Result<LrScale> parse_lr_scale(std::string_view name);
 std::string_view to_string(LrScale scale);
 

@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/coordinator/update_rule.h"
 
 #include <algorithm>
+#include <cmath>
 
 namespace paceline::core::ps {
 namespace {
@@ -25,19 +26,22 @@ void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes)
 protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Weights& weights) {
   const double done = static_cast<double>(ledger_.applied_count() + ledger_.skipped_count()) /
                       static_cast<double>(std::max<std::uint64_t>(ledger_.samples(), 1));
-  const double lr = optim::lr_at(options_.schedule, options_.lr, std::min(done, 1.0));
+  const auto step_size = [&](const PendingPush& push) {
+    return static_cast<double>(push.first.planned) / weights.steps;
+  };
+  double lr = optim::lr_at(options_.schedule, options_.lr, std::min(done, 1.0));
+  if (options_.lr_scale == optim::LrScale::SqrtWorkers && !pushes.empty())
+    lr *= std::sqrt(
+        std::max(step_size(pushes.front()) / static_cast<double>(options_.batch_size), 1.0));
   stats_.lr = lr;
   const double share = std::min(weights.share * weights.steps, 1.0);  // of a step
-  const double rate = options_.lr_scale == optim::LrScale::PerSample ? share : 1;
+  const double rate = options_.lr_scale == optim::LrScale::PerUpdate ? 1 : share;
   protocol::Update update{.weight = weights.total,
                           .largest = weights.largest,
                           .lr = static_cast<float>(lr * rate),
                           .share = static_cast<float>(std::min(weights.share, 1.0)),
                           .weights = weights.each};
   add_clipping(update, pushes);
-  const auto step_size = [&](const PendingPush& push) {
-    return static_cast<double>(push.first.planned) / weights.steps;
-  };
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /
@@ -47,7 +51,7 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
   if (options_.momentum_scale == optim::MomentumScale::Backdated && share > 0 &&
       backdating != protocol::Backdating{}) {
     update.backdating = backdating;
-    if (options_.lr_scale == optim::LrScale::PerSample)
+    if (options_.lr_scale != optim::LrScale::PerUpdate)
       update.lr *= static_cast<float>(cooldown(step_size(pushes.front())));
   }
   return update;

@@ -35,6 +35,16 @@ TEST_F(UpdateRuleTest, UnderBspTheMomentumIsTheConfiguredOne) {
   EXPECT_EQ(decides[0].updates[0].backdating, std::nullopt);
 }
 
+// Under ASP, each of the four pushes is a quarter of a step.
+TEST_F(UpdateRuleTest, SqrtWorkersDoublesTheRateOfFourWorkers) {
+  options_.lr_scale = optim::LrScale::SqrtWorkers;
+  for (const auto& [workers, lr] : {std::pair{1U, 0.1F}, {4U, 0.2F / 4}}) {
+    make("asp", workers);
+    start();
+    EXPECT_FLOAT_EQ(sent<protocol::Decide>(held({{0}, 1, 0})).at(0).updates.at(0).lr, lr);
+  }
+}
+
 // An update of m samples moves by m/M of a step, M being what its superstep was planned to have.
 TEST_F(UpdateRuleTest, AShortLastBatchMovesAsItsSamplesDo) {
   make("bsp", 2, 7);  // 2 + 2, then 2 + 1
