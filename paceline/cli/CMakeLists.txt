@@ -1,7 +1,7 @@
 # The library has what `paceline` shares with the laboratory. All other files belong to the program.
 set(shared app.* completion.*)
 find_package(CLI11 REQUIRED)
-paceline_module(cli DEPS launch ONLY ${shared} *.h LINK $<BUILD_INTERFACE:CLI11::CLI11>)
+paceline_module(cli DEPS launch ONLY ${shared} *.h EXCEPT builtin_worker.h LINK $<BUILD_INTERFACE:CLI11::CLI11>)
 target_compile_definitions(paceline_cli PRIVATE PACELINE_VERSION="${PROJECT_VERSION}")
 
 paceline_glob(commands *.cc)
@@ -11,8 +11,8 @@ paceline_program(paceline ${commands})
 target_link_libraries(paceline PRIVATE paceline_cli paceline_hosting paceline_native)
 
 paceline_program(paceline-eigen-worker eigen_worker.cc)
-target_link_libraries(paceline-eigen-worker PRIVATE paceline_runtime paceline_native)
+target_link_libraries(paceline-eigen-worker PRIVATE paceline_runtime paceline_prepared paceline_native)
 if(PACELINE_TORCH)
   paceline_program(paceline-worker paceline_worker.cc)
-  target_link_libraries(paceline-worker PRIVATE Paceline::train)
+  target_link_libraries(paceline-worker PRIVATE paceline_launch Paceline::train)
 endif()

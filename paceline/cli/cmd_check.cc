@@ -12,12 +12,13 @@
 #include "paceline/core/memory_need.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/load_config.h"
+#include "paceline/launch/own_data.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/report/summary.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
-#include "paceline/trainers/tabular/table.h"
+#include "paceline/trainers/prepared/data_set.h"
 
 namespace paceline::cli {
 namespace {
@@ -31,39 +32,24 @@ struct Preview {
   std::uint64_t parameters = 0;
   std::uint64_t pushes = 0;
   double epochs = 0;
-  std::uint64_t server_bytes = 0;  // The host's memory beside its workers.
-  std::uint64_t worker_bytes = 0;  // Each worker's memory beside its libraries and one batch.
-  std::optional<train::DataSource> data;  // Empty for a user's own program.
+  std::uint64_t server_bytes = 0;       // The host's memory beside its workers.
+  std::uint64_t worker_bytes = 0;       // Each worker's memory beside its libraries and one batch.
+  std::optional<train::DataInfo> data;  // Empty for a user's own program.
   const sync::PolicyEntry* policy = nullptr;
   std::unique_ptr<core::ps::GradientCode> code;  // Null without a code.
 };
 
-// A C++ worker has its own weights and gradients, and keeps the training set in memory.
+// A C++ worker has its own weights and gradients, and may keep the training set in memory.
 void add_memory(const store::RunSpec& config, Preview& preview) {
   const std::uint64_t vector = preview.parameters * kFloatBytes;
-  const train::DataSource& data = *preview.data;
-  const auto values = static_cast<std::uint64_t>(data.shape.size());
-  const std::uint64_t data_bytes =
-      config.data.is_table() ? (data.train_samples + data.test_samples) * (values + 1) * kFloatBytes
-                             : data.train_samples * values;
   core::HostLoad load = runtime::load_of({}, config);
   load.parameters = preview.parameters;
-  load.own = {.weights = vector, .training = vector + data_bytes};
+  load.own = {.weights = vector, .training = vector + preview.data->worker_bytes};
   load.all_workers = config.cluster.workers;
   load.workers = 0;
   preview.server_bytes = core::memory_need(load).peak;
   load.workers = 1;
   preview.worker_bytes = core::memory_need(load).peak - preview.server_bytes;
-}
-
-Result<train::DataSource> data_source_of(const store::RunSpec& config) {
-  if (!config.data.is_table()) return **train::find_data(config.data.name);
-  return train::Table::load(config).map([](const train::Table& table) {
-    return train::DataSource{.shape = table.schema().input_shape(),
-                             .classes = table.schema().outputs(),
-                             .train_samples = table.size(train::Split::Train),
-                             .test_samples = table.size(train::Split::Test)};
-  });
 }
 
 Result<Preview> make_preview(const store::RunSpec& config) {
@@ -80,11 +66,11 @@ Result<Preview> make_preview(const store::RunSpec& config) {
     if (code) preview.code = std::move(*code);
   }
   if (!config.model.program.empty()) return preview;
-  const auto data = data_source_of(config);
+  const auto data = train::describe_data(config.data);
   if (!data) return fail(data.error());
   preview.data = *data;
   preview.parameters =
-      train::parameter_count(config.model.name, preview.data->shape, preview.data->classes)
+      train::parameter_count(config.model.name, preview.data->shape, preview.data->outputs)
           .value_or(0);
   preview.epochs = static_cast<double>(samples) / static_cast<double>(preview.data->train_samples);
   add_memory(config, preview);
@@ -107,7 +93,9 @@ std::string describe_model_and_data(const store::RunSpec& config, const Preview&
              bytes_text(static_cast<double>(preview.parameters * kFloatBytes)), ")\n");
   out += cat("data        ", config.data.name, ": ", preview.data->train_samples, " to train, ",
              preview.data->test_samples, " to test, ",
-             preview.data->has_files() ? cat("in ", config.data.path) : "generated", "\n");
+             config.data.path.empty() ? "generated" : cat("in ", config.data.path), "\n");
+  if (const auto& manifest = preview.data->manifest)
+    out += join(launch::preparation_report(config.data, *manifest), "\n") + "\n";
   out += cat("budget      ", *config.train.samples, " samples (", fixed(preview.epochs, 2),
              " epochs): ", preview.pushes, " pushes of at most ", config.train.batch_size, "\n");
   out += cat("memory      servers and checkpoints ",
@@ -142,10 +130,12 @@ std::string as_comments(std::string_view text) {
   return out;
 }
 
-Json data_json(const store::RunSpec& config, const std::optional<train::DataSource>& data) {
+Json data_json(const store::RunSpec& config, const std::optional<train::DataInfo>& data) {
   if (!data) return nullptr;
   Json files = Json::array();
-  for (const auto* half : {&data->train, &data->test}) {
+  const train::DataSource none;
+  const train::DataSource* const source = train::find_data(config.data.name).value_or(&none);
+  for (const auto* half : {&source->train, &source->test}) {
     for (const train::DataFile& file : *half) {
       files.push_back({{"name", file.name}, {"bytes", file.bytes}});
     }

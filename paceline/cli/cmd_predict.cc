@@ -1,72 +1,48 @@
-// `paceline predict` applies a run's model to a table.
+// `paceline predict` applies a run's model to a table or to images.
 
-#include <charconv>
-#include <cstdio>
+#include <cerrno>
+#include <cstring>
 #include <string>
+#include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/launch/console/terminal.h"
-#include "paceline/report/summary.h"
-#include "paceline/store/checkpoint.h"
-#include "paceline/trainers/eigen/predict.h"
+#include "paceline/launch/predictions.h"
+#include "paceline/os/file.h"
+#include "paceline/os/process.h"
+#include "paceline/os/self.h"
+#include "paceline/trainers/eigen/native_source.h"
 
 namespace paceline::cli {
 namespace {
 
-Result<train::Predictions> predictions_of(const PredictArgs& args) {
-  const auto run = store::find_run(args.dir, args.run);
-  if (!run) return fail(run.error());
-  const auto model = store::read_trained_model(
-      *run, [](const Error& damage) { launch::notify(to_string(damage)); });
-  if (!model) return fail(model.error());
-  const store::RunFolder host{std::filesystem::path((*model)->file).parent_path().parent_path()};
-  const report::Json summary = report::read_summary(host).value_or(report::Json());
-  const bool is_complete = (*model)->evaluation ? report::field(summary, "exit_code") == 0
-                                                : stem_of((*model)->file) == "final";
-  if (!is_complete || !report::field(summary, "error").is_null())
-    launch::notify(cat("the run has not finished successfully; using ", (*model)->file));
-  return train::predict(**model, args.file);
-}
-
-std::string csv_line(const std::string& cell) {
-  if (cell.find_first_of(",\"\r\n") == cell.npos) return cell + '\n';
-  std::string line = "\"";
-  for (const char c : cell) line.append(c == '"' ? 2 : 1, c);
-  return line + "\"\n";
-}
-
-// A number gets the fewest digits that identify its float32.
-std::string prediction_text(const train::Schema& schema, float value) {
-  if (!schema.is_regression()) return schema.labels[static_cast<std::size_t>(value)];
-  char text[32];
-  return {text, std::to_chars(text, text + sizeof text, value).ptr};
+// Only paceline-worker links LibTorch. This returns only after a failure.
+tl::unexpected<Error> predict_with_libtorch(const launch::PredictRequest& request) {
+  const std::string worker = os::program_folder() + "/paceline-worker";
+  if (!os::can_execute(worker))
+    return fail(Code::Refused, "this model needs LibTorch, which this build lacks",
+                train::kGetLibTorch);
+  std::vector<std::string> words{worker, "--predict", request.run.path.string(), request.path};
+  if (request.probabilities) words.emplace_back("--probabilities");
+  if (request.json) words.emplace_back("--json");
+  os::replace_process(words);
+  return fail(Code::Refused, cat("the program does not start: ", std::strerror(errno)),
+              train::kGetLibTorch, worker);
 }
 
 }  // namespace
 
 int cmd_predict(const PredictArgs& args) {
-  const auto predictions = predictions_of(args);
-  if (!predictions) return launch::report_error(predictions.error(), args.json);
-  const auto& schema = predictions->schema;
-  if (args.json) {
-    const auto entry = [&](float value) {
-      return schema.is_regression() ? report::Json(value)
-                                    : report::Json(prediction_text(schema, value));
-    };
-    launch::print_json({{"target", schema.target.name},
-                        {"predictions", report::list_of(predictions->values, entry)}});
-  } else {
-    // The number of an array's column would look like the first prediction.
-    const bool has_name = !schema.target.name.empty() && !parse_uint(schema.target.name);
-    launch::print(csv_line(has_name ? schema.target.name : "target"));
-    for (const float value : predictions->values)
-      launch::print(csv_line(prediction_text(schema, value)));
-  }
-  if (std::fflush(stdout) == 0 && std::ferror(stdout) == 0) return 0;
-  return launch::report_error(
-      {Code::Refused, "the predictions cannot be written", "is the disk full?"}, false);
+  const auto run = store::find_run(args.dir, args.run);
+  if (!run) return launch::report_error(run.error(), args.json);
+  const launch::PredictRequest request{*run, args.file, args.probabilities, args.json};
+  const auto make = [&](std::span<const train::Layer> layers,
+                        std::span<const float> parameters) -> Result<train::Predictor> {
+    if (!train::is_native(layers)) return predict_with_libtorch(request);
+    return train::make_predictor(layers, parameters);
+  };
+  return launch::print_predictions(request, make);
 }
 
 }  // namespace paceline::cli

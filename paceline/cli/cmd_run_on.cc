@@ -81,9 +81,11 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
          "use model.name = \"mlp\", or build Paceline on each host and use --open", "--on"},
         args.json);
   }
+  report::Json paths = report::Json::object();
+  for (const store::DataPath& path : store::data_paths(spec.data))
+    paths[std::string(path.option)] = spec.data.*path.member;
   const report::Json training{{"config", args.config},
-                              {"data", spec.data.path},
-                              {"target_file", spec.data.target_file()},
+                              {"paths", paths},
                               {"workers", spec.cluster.workers},
                               {"servers", spec.cluster.servers},
                               {"step_floor_ms", spec.cluster.step_floor_ms},

@@ -19,7 +19,7 @@ Status check_kind_of_config(const std::string& file) {
     return fail(Code::InvalidArgument, "expected a TOML configuration, got a Python script",
                 cat("type: paceline run ", launch::quoted(file)), file);
   }
-  if (file.ends_with(".csv") || file.ends_with(".npy")) {
+  if (file.ends_with(".csv") || file.ends_with(".gz") || file.ends_with(".npy")) {
     return fail(Code::InvalidArgument, "expected a TOML configuration, got a data file",
                 cat("type: paceline train --data ", launch::quoted(file), " --target COLUMN"),
                 file);
@@ -72,7 +72,8 @@ Result<store::RunSpec> spec_of_model(launch::RunArgs args, launch::Workers worke
 // Returns the spec before it is known which process begins the run, and from which checkpoint.
 Result<store::RunSpec> preliminary_spec(launch::RunArgs args) {
   if (args.resume == "auto" || !args.config.empty()) args.resume.clear();
-  args.init_from = "";  // Only the machine that begins the run needs that model.
+  // Only the machine that begins the run needs that model. Under SSH, that is this one.
+  if (args.on.empty() || args.on == "ray") args.init_from = "";
   launch::add_settings(args, args.set);
   return spec_of_model(std::move(args), launch::Workers::MayGrow);
 }
@@ -94,6 +95,8 @@ launch::ScriptArgs options_to_join(const store::RunSpec& spec, std::uint32_t wor
   launch::ScriptArgs args;
   if (!spec.data.path.empty()) args.data = spec.data.path;
   if (spec.data.has_target_file()) args.target = spec.data.target;
+  if (!spec.data.validation_path.empty()) args.validation = spec.data.validation_path;
+  if (!spec.data.validation_target.empty()) args.validation_target = spec.data.validation_target;
   args.program = launch::program_with_arguments(spec);
   args.set = settings_to_meet(spec);
   args.set.push_back(cat("cluster.servers=", spec.cluster.servers));
@@ -104,6 +107,7 @@ launch::ScriptArgs options_to_join(const store::RunSpec& spec, std::uint32_t wor
 // A job may start again on other machines, so its cluster does not count.
 std::string identity_of(store::RunSpec spec) {
   spec.cluster = {};
+  spec.data.prepared.clear();
   return store::to_toml(spec) + launch::input_words(spec);
 }
 

@@ -29,6 +29,7 @@ struct StatusArgs : RunsArgs {
 };
 struct PredictArgs : StatusArgs {
   std::string file;
+  bool probabilities = false;
 };
 struct FetchArgs : StatusArgs {
   std::string on;

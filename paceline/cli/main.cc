@@ -39,7 +39,7 @@ Option page_option(std::optional<std::string>& address) {
 }
 
 Option data_option(launch::ConfigArgs& args) {
-  return {"--data PATH", "A CSV or .npy table, or the data of PROGRAM, on this machine",
+  return {"--data PATH", "A CSV or .npy file, a folder of images, or the data of PROGRAM",
           &args.data};
 }
 
@@ -49,11 +49,18 @@ Option target_option(launch::ConfigArgs& args) {
 }
 
 std::vector<Option> table_options(launch::ConfigArgs& args) {
-  return {{"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
-          {"--epochs N", "Training epochs (for a table: 5 to 40, by its size)", &args.epochs},
-          {"--ignore COLUMN,...", "Columns that are not features, such as an ID", &args.ignore},
-          {"--task classification|regression", "The kind of target (inferred from its values)",
-           &args.task}};
+  return {
+      {"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
+      {"--epochs N", "Maximum number of epochs (for your own data: 5 to 40)", &args.epochs},
+      {"--validation PATH", "Validation data, instead of a random 10%", &args.validation},
+      {"--validation-target FILE.npy", "Its targets, if --target is a file too",
+       &args.validation_target},
+      {"--ignore COLUMN,...", "Columns that are not features", &args.ignore},
+      {"--numeric COLUMN,...", "Columns to use as numbers, whatever they look like", &args.numeric},
+      {"--categorical COLUMN,...", "Columns to use as categories, such as postal codes",
+       &args.categorical},
+      {"--task classification|regression", "The kind of target (inferred from its values)",
+       &args.task}};
 }
 
 Option program_option(launch::ConfigArgs& args) {
@@ -175,7 +182,7 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
   options.push_back(resume_option(args));
   options.push_back({"--init-from RUN", "Starts a new run from the weights of that run's model",
                      &args.init_from});
-  add_group(options, "Tables and built-in models", table_options(args));
+  add_group(options, "Tables, images and built-in models", table_options(args));
   add_group(options, "Other machines", open_options(args));
   add_group(options, "Hosts of --on", ssh_options(args.ssh));
   add_group(options, "Further settings",
@@ -250,6 +257,8 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
       shared.workers,
       data_option(args),
       {"--target FILE.npy", "This machine's copy of the run's file of targets", &args.target},
+      {"--validation PATH", "This machine's copy of the run's validation data", &args.validation},
+      {"--validation-target FILE.npy", "The same for its targets", &args.validation_target},
       {"--listen [ADDRESS:]PORT", "Where other machines reach this one (the run's port number)",
        &args.listen},
       {"--no-listen", "Opens no port; this machine then only computes", &args.no_listen},
@@ -326,7 +335,7 @@ int main(int argc, char** argv) {
 
   std::vector<Option> check_options = config_options(check);
   check_options.push_back({"--keys", "Lists all keys of a configuration instead", &check.keys});
-  add_group(check_options, "Tables and built-in models", table_options(check));
+  add_group(check_options, "Tables, images and built-in models", table_options(check));
 
   std::vector<Command> commands{
       {"train", "paceline train --data table.csv --target COLUMN",
@@ -350,11 +359,13 @@ int main(int argc, char** argv) {
        "script must be the same file on both machines.",
        join_options(join, argc > 2 ? argv[2] : ""), [&] { return cmd_join(join); }, Group::Train},
       {"predict", "paceline predict latest table.csv > predictions.csv",
-       "Prints a CSV of predictions for the rows of a table. It uses the preprocessing and the "
-       "label names of a run of `paceline train --data`.",
-       runs_options(predict, {{"RUN", kRun, &predict.run, true},
-                              {"FILE", "A CSV or .npy file with the training's features",
-                               &predict.file, true}}),
+       "Prints a CSV of predictions for the rows of a table, or for images. It uses the best model "
+       "and the preprocessing of a run of `paceline train --data`.",
+       runs_options(
+           predict,
+           {{"RUN", kRun, &predict.run, true},
+            {"FILE", "A CSV or .npy file, an image, or a folder of images", &predict.file, true},
+            {"--probabilities", "Adds a column for each class", &predict.probabilities}}),
        [&] { return cmd_predict(predict); }, Group::Train},
       {"demo",
        "paceline demo",

@@ -1,37 +1,22 @@
 // paceline-worker is a run's worker or evaluator, with LibTorch. `paceline train` starts it.
+// `paceline predict` starts it as: --predict RUN_FOLDER PATH [--probabilities] [--json]
 
-#include <utility>
+#include <algorithm>
+#include <string>
+#include <vector>
 
-#include "paceline/runtime/worker_program.h"
-#include "paceline/trainers/catalog/data.h"
+#include "paceline/cli/builtin_worker.h"
+#include "paceline/launch/predictions.h"
 #include "paceline/trainers/libtorch/builtin.h"
 
-namespace {
-
-using namespace paceline;
-
-train::Builtin builtin_of(const store::RunSpec& config) {
-  return {.model = config.model.name,
-          .data = config.data.name,
-          .path = config.data.path,
-          .seed = config.run.seed};
-}
-
-Result<runtime::WorkerParts> make_worker(const store::RunSpec& config) {
-  const auto data = train::find_data(config.data.name);
-  if (!data) return fail(data.error());
-  auto source = train::make_source(builtin_of(config));
-  if (!source) return fail(source.error());
-  return runtime::WorkerParts{std::move(*source), (*data)->train_samples,
-                              train::describe_inputs(**data)};
-}
-
-Result<std::unique_ptr<core::Evaluation>> make_evaluation(const store::RunSpec& config) {
-  return train::make_evaluation(builtin_of(config));
-}
-
-}  // namespace
-
 int main(int argc, char** argv) {
-  return runtime::run_worker_program(argc, argv, {make_worker, make_evaluation});
+  using namespace paceline;
+  const std::vector<std::string> words(argv + 1, argv + argc);
+  if (words.size() < 3 || words[0] != "--predict")
+    return cli::run_builtin_worker(argc, argv, train::torch_source, train::torch_evaluation);
+  const auto has = [&](const char* flag) {
+    return std::find(words.begin() + 3, words.end(), flag) != words.end();
+  };
+  return launch::print_predictions({{words[1]}, words[2], has("--probabilities"), has("--json")},
+                                   train::torch_predictor);
 }

@@ -120,8 +120,8 @@ Result<Training> training_of(const store::RunSpec& config, const launch::ConfigA
     return fail(Code::InvalidArgument, "the simulator cannot train a custom worker program",
                 "name one of `paceline list models`", "model.program");
   }
-  if (config.data.is_table()) {
-    return fail(Code::InvalidArgument, "the simulator cannot train on a table",
+  if (!config.data.is_builtin()) {
+    return fail(Code::InvalidArgument, "the simulator cannot train on a table or on own images",
                 "name one of `paceline list datasets`, or use `paceline train`", "data.name");
   }
   if (auto ok = launch::check_data(config); !ok) return fail(ok.error());

@@ -22,6 +22,10 @@ struct ConfigArgs {
   std::vector<std::string> program;  // A C++ worker program, followed by its arguments.
   std::optional<std::string> target;
   std::vector<std::string> ignore;
+  std::vector<std::string> numeric;
+  std::vector<std::string> categorical;
+  std::optional<std::string> validation;  // Value of data.validation_path.
+  std::optional<std::string> validation_target;
   std::optional<std::string> task;
   std::optional<std::string> hidden;
   std::optional<std::string> epochs;

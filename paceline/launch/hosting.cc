@@ -16,6 +16,7 @@
 #include "paceline/launch/environment.h"
 #include "paceline/launch/initial_model.h"
 #include "paceline/launch/load_config.h"
+#include "paceline/launch/own_data.h"
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
@@ -35,7 +36,7 @@
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/trainers/catalog/catalog.h"
-#include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/prepared/data_set.h"
 
 namespace paceline::launch {
 namespace {
@@ -69,10 +70,10 @@ Status write_initial_model(const store::RunSpec& config, const core::Checkpoint&
 // that workers open become absolute, so that a worker may change its working directory.
 Result<store::RunFolder> make_folder(store::RunSpec& config, const std::string& follows,
                                      bool is_aside) {
-  for (std::string* path : {&config.data.path, &config.model.program}) {
-    if (!path->empty()) *path = store::absolute_path(*path);
-  }
-  if (config.data.has_target_file()) config.data.target = store::absolute_path(config.data.target);
+  if (std::string& program = config.model.program; !program.empty())
+    program = store::absolute_path(program);
+  for (const store::DataPath& path : store::data_paths(config.data))
+    config.data.*path.member = store::absolute_path(config.data.*path.member);
   if (config.is_script() && config.run.id.empty()) {
     config.run.id = cat("paceline-", runtime::draw_process_id());
   }
@@ -138,8 +139,18 @@ void say_changed_settings(const store::RunSpec& config) {
   }
 }
 
+// Only the user's own files have a manifest.
+std::optional<train::Manifest> manifest_of(const store::RunSpec& config) {
+  if (config.data.prepared.empty()) return std::nullopt;
+  return train::describe_data(config.data).value_or(train::DataInfo{}).manifest;
+}
+
 void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
   const store::RunSpec& config = hosting.config;
+  if (const auto manifest =
+          hosting.shares_output && hosting.admission ? std::nullopt : manifest_of(config)) {
+    for (const std::string& notice : preparation_report(config.data, *manifest)) notify(notice);
+  }
   const std::string workers =
       cat(config.cluster.workers, config.cluster.workers == 1 ? " worker" : " workers");
   if (const auto& admission = hosting.admission) {
@@ -269,6 +280,17 @@ std::shared_ptr<const core::Checkpoint> best_model_of(const store::RunSpec& conf
   return best.value_or(nullptr);
 }
 
+std::optional<report::DataFacts> data_facts(const store::RunSpec& config) {
+  const auto manifest = manifest_of(config);
+  if (!manifest) return std::nullopt;
+  const train::Baseline baseline = train::baseline_of(*manifest);
+  return report::DataFacts{.labels = manifest->schema.labels,
+                           .class_counts = manifest->train.class_counts,
+                           .baseline_accuracy = baseline.accuracy,
+                           .baseline_loss = baseline.loss,
+                           .train_samples = manifest->train.rows};
+}
+
 report::Json summary_of(store::RunSpec config, const HostResult& result) {
   config.cluster.servers = result.servers;
   return report::summary_json(config, result.stats,
@@ -279,7 +301,8 @@ report::Json summary_of(store::RunSpec config, const HostResult& result) {
                                .saved = result.saved,
                                .logged_loss = report::number(result.status, "train_loss"),
                                .best = best_model_of(config, result),
-                               .folder = result.folder.path});
+                               .folder = result.folder.path,
+                               .data = data_facts(config)});
 }
 
 // Writes the summary and the report into the folder that has the model.
@@ -611,10 +634,7 @@ Status check_worker_program(const store::RunSpec& config) {
 }
 
 Status check_eigen_model(const store::RunSpec& config) {
-  if (config.data.is_table()) return {};
-  const auto data = train::find_data(config.data.name);
-  if (!data) return fail(data.error());
-  if (train::is_native(config.model.name, (*data)->shape, (*data)->classes)) return {};
+  if (config.model.is_dense()) return {};
   return fail(Code::Refused, cat(config.model.name, " needs LibTorch, which this build lacks"),
               train::kWithoutLibTorch, "model.name");
 }

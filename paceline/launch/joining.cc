@@ -11,6 +11,7 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/load_config.h"
+#include "paceline/launch/own_data.h"
 #include "paceline/launch/resuming.h"
 
 namespace paceline::launch {
@@ -72,11 +73,12 @@ Status check_own_settings(const store::RunSpec& own, const store::RunSpec& run,
                                                  "cluster.join_timeout",
                                                  "cluster.hang_after"};
   const std::vector<store::KeyDoc> of_run = store::config_keys(run);
+  const std::vector<store::DataPath> paths = store::data_paths(run.data);
   auto wanted = of_run.begin();
   for (const store::KeyDoc& key : store::config_keys(own)) {
     const std::string& value = wanted++->value;
     if (key.value == value || !names_key(args, key.key)) continue;
-    if (key.key == "data.target" && run.data.has_target_file()) continue;
+    if (std::ranges::count(paths, key.key, &store::DataPath::key) > 0) continue;
     if (std::ranges::find(kOwnKeys, key.key) != kOwnKeys.end()) continue;
     return fail(Code::InvalidArgument,
                 cat("the run has decided this for all machines", value.empty() ? "" : ": ", value),
@@ -115,6 +117,15 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   if (spec->is_script()) return spec;
   // If this host leads before the run has a model, it must know that random weights would be wrong.
   spec->model.init_from = run->model.init_from.empty() ? "" : "(on the first machine)";
+  if (!spec->data.is_builtin() && !has_program) {
+    if (const std::string_view key = unnamed_data_key(*run, args); !key.empty()) {
+      return fail(Code::InvalidArgument, "this machine needs its own copy of the run's data",
+                  cat("name it. The run has ", input_words(*run)), std::string(key));
+    }
+    const auto prepared = prepare_with_progress(*spec);
+    if (!prepared) return fail(prepared.error());
+    spec->data.prepared = prepared->folder.string();
+  }
   return check_worker_program(*spec).and_then([&] { return check_data(*spec); }).and_then([&] {
     return spec;
   });

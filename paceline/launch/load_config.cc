@@ -7,15 +7,15 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/initial_model.h"
+#include "paceline/launch/own_data.h"
 #include "paceline/launch/python.h"
-#include "paceline/launch/table_defaults.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/protocol/messages.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
-#include "paceline/trainers/tabular/table.h"
+#include "paceline/trainers/prepared/data_set.h"
 
 namespace paceline::launch {
 namespace {
@@ -23,10 +23,10 @@ namespace {
 // Only a user's own program knows its model and its data.
 Status check_own_program(const store::RunSpec& config) {
   if (!config.is_script() &&
-      (describes_table(config.data) || config.model.name.starts_with("mlp:"))) {
+      (!own_data_keys(config.data).empty() || config.model.name.starts_with("mlp:"))) {
     return fail(Code::InvalidArgument,
                 cat(config.model.program, " has its own model, and reads its data itself"),
-                "leave out --target, --ignore, --task and --hidden", "model.program");
+                "leave out --target, --hidden and the other options for tables", "model.program");
   }
   if (config.train.samples) return {};
   return fail(Code::InvalidArgument,
@@ -78,35 +78,40 @@ Status check_shards(const store::RunSpec& config, std::span<const Tensor> tensor
 }
 
 // The coordinator would refuse such a resume too, but its folder would then be `latest`.
-Status check_resumed_table(const store::RunSpec& config, const train::Schema& schema,
-                           const std::vector<Tensor>& tensors) {
+Status check_resumed_data(const store::RunSpec& config, const train::DataInfo& data,
+                          const std::vector<Tensor>& tensors) {
   if (config.run.resume.empty()) return {};
   const auto saved = store::read_newest_checkpoint(
       store::RunFolder{config.run.resume}.checkpoints(), [](const Error&) {});
   if (!saved) return {};  // The run reports a missing or damaged checkpoint.
-  if ((*saved)->inputs != train::to_json_text(schema)) {
+  if ((*saved)->inputs != data.inputs) {
     return fail(Code::InvalidArgument, "the data differs from that of the resumed run",
-                "use the same file, --target, --ignore, data.validation and run.seed", "data.path");
+                "use the same files and options. To train that model on new data, replace --resume "
+                "by --init-from",
+                "data.path");
   }
   if ((*saved)->tensors == tensors) return {};
   return fail(Code::InvalidArgument, "the resumed run has other layers",
               "leave this setting out, or start a new run", "model.name");
 }
 
-Status check_table_model(const store::RunSpec& config, const train::Schema& schema,
-                         Workers workers) {
+// Checks the model against the user's own data, which has been prepared.
+Status check_own_model(const store::RunSpec& config, Workers workers) {
+  const auto data = train::describe_data(config.data);
+  if (!data) return fail(data.error());
   const std::string& name = config.model.name;
-  if (train::find_model(name) && !train::is_native(name, schema.input_shape(), schema.outputs())) {
+  const train::Schema& schema = data->manifest->schema;
+  if (!schema.image && train::find_model(name) && !config.model.is_dense()) {
     return fail(Code::InvalidArgument, cat(name, " is a model for images"),
                 "use mlp, softmax, or --hidden WIDTHS", "model.name");
   }
-  const auto tensors = train::tensors(name, schema.input_shape(), schema.outputs());
+  const auto tensors = train::tensors(name, data->shape, data->outputs);
   if (!tensors) return fail_at(tensors.error(), "model.name");
   if (schema.is_regression() && config.train.target_accuracy) {
     return fail(Code::InvalidArgument, "a regression has no accuracy",
                 "leave out train.target_accuracy", "train.target_accuracy");
   }
-  if (auto ok = check_resumed_table(config, schema, *tensors); !ok) return ok;
+  if (auto ok = check_resumed_data(config, *data, *tensors); !ok) return ok;
   if (auto ok = check_initial_model(config, *tensors); !ok) return ok;
   return check_shards(config, *tensors, workers);
 }
@@ -116,11 +121,12 @@ Status check_names(const store::RunSpec& config, Workers workers) {
     if (const auto plan = plan_code(config, workers); !plan) return fail(plan.error());
   }
   if (!config.model.program.empty()) return check_own_program(config);
-  if (config.data.is_table()) return {};  // load_config() checks it against the file.
-  if (describes_table(config.data)) {
+  if (!config.data.is_builtin()) return {};  // load_config() checks it against the files.
+  if (const auto keys = own_data_keys(config.data); !keys.empty()) {
     return fail(Code::InvalidArgument,
-                cat("the run names both a table and the built-in data set ", config.data.name),
-                "leave out data.name, or --target, --ignore and --task", "data.name");
+                cat("the run has options for your own files, but names the built-in data set ",
+                    config.data.name),
+                cat("leave out data.name, or ", join(keys)), "data.name");
   }
   const auto data = train::find_data(config.data.name);
   if (!data) return fail_at(data.error(), "data.name");
@@ -159,8 +165,16 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (!args.program.empty())
     overrides.push_back({"model.program", path_of_program(args.program.front()), "PROGRAM"});
   if (args.target) overrides.push_back({"data.target", *args.target, "--target"});
-  if (!args.ignore.empty())
-    overrides.push_back({"data.ignore", join(args.ignore, ","), "--ignore"});
+  if (args.validation)
+    overrides.push_back({"data.validation_path", *args.validation, "--validation"});
+  if (args.validation_target)
+    overrides.push_back({"data.validation_target", *args.validation_target, "--validation-target"});
+  for (const auto& [name, columns] : {std::pair{"ignore", &args.ignore},
+                                      {"numeric", &args.numeric},
+                                      {"categorical", &args.categorical}}) {
+    if (!columns->empty())
+      overrides.push_back({cat("data.", name), join(*columns, ","), cat("--", name)});
+  }
   if (args.task) overrides.push_back({"data.task", *args.task, "--task"});
   if (args.hidden) overrides.push_back({"model.name", cat("mlp:", *args.hidden), "--hidden"});
   if (args.epochs) overrides.push_back({"train.epochs", *args.epochs, "--epochs"});
@@ -179,34 +193,45 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   Result<store::RunSpec> config = parse(overrides);
   if (config && !args.program.empty())
     config->model.arguments.assign(args.program.begin() + 1, args.program.end());
-  if (!config || !config->model.program.empty() || config->data.is_table()) return config;
+  if (!config || !config->model.program.empty() || !config->data.is_builtin()) return config;
   const train::DataSource& data = **train::find_data(config->data.name);
   if (config->data.path.empty()) config->data.path = data.default_path;
   store::complete(*config, data.train_samples);
   return config;
 }
 
+// Returns the paths that a machine must name itself. The folder of a package needs no name.
+std::vector<store::DataPath> paths_to_name(const store::RunSpec& spec) {
+  const auto data = train::find_data(spec.data.name);
+  const bool is_usual =
+      spec.model.program.empty() && data && (*data)->default_path == spec.data.path;
+  return is_usual ? std::vector<store::DataPath>{} : store::data_paths(spec.data);
+}
+
 // Without its program or its data, a resumed run would silently train something else.
 Status check_named_again(const store::RunSpec& config, const ConfigArgs& args) {
-  const auto data = train::find_data(config.data.name);
-  const bool has_usual_data = data && (*data)->default_path == config.data.path;
-  for (const auto& [key, path] : {std::pair{"model.program", config.model.program},
-                                  {"data.path", has_usual_data ? "" : config.data.path},
-                                  {"data.target", config.data.target_file()}}) {
-    if (path.empty() || names_key(args, key)) continue;
-    return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
-                cat("if you trust it, add ", input_words(config),
-                    config.model.program.empty() ? "" : ", with the program's arguments"),
-                key);
-  }
-  return {};
+  std::string_view key = unnamed_data_key(config, args);
+  if (!config.model.program.empty() && !names_key(args, "model.program")) key = "model.program";
+  if (key.empty()) return {};
+  return fail(Code::InvalidArgument, "a run's folder may choose no program and no path",
+              cat("if you trust it, add ", input_words(config),
+                  config.model.program.empty() ? "" : ", with the program's arguments"),
+              std::string(key));
 }
 
 }  // namespace
 
+std::string_view unnamed_data_key(const store::RunSpec& spec, const ConfigArgs& args) {
+  // A prepared data set has its targets and its validation samples.
+  if (args.data && !spec.data.is_builtin() && train::is_prepared(*args.data)) return {};
+  for (const store::DataPath& path : paths_to_name(spec)) {
+    if (!names_key(args, path.key)) return path.key;
+  }
+  return {};
+}
+
 Status check_data(const store::RunSpec& config) {
-  if (!config.model.program.empty()) return {};
-  if (config.data.is_table()) return train::check_table_files(config);
+  if (!config.model.program.empty() || !config.data.is_builtin()) return {};
   const train::DataSource& data = **train::find_data(config.data.name);
   const std::string& path = config.data.path.empty() ? data.default_path : config.data.path;
   const Status ok = train::check_files(config.data.name, path);
@@ -215,7 +240,7 @@ Status check_data(const store::RunSpec& config) {
 
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Workers workers) {
   const bool reads_saved_spec = args.config.empty() && !args.resume.empty();
-  std::optional<train::Schema> schema;
+  std::string prepared;  // Only this machine may choose that folder, and no file.
   const auto defaults = [&](const store::RunSpec& given,
                             const store::KeySet& keys) -> Result<std::vector<store::Override>> {
     if (given.is_script()) return {};
@@ -223,13 +248,15 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
       return fail(ok.error());
     // A user's model may be too small for two shards.
     if (!given.model.program.empty()) return std::vector{store::Override{"cluster.servers", "1"}};
-    if (!names_table(given, keys)) return {};
-    return train::Table::load(given).map([&](const train::Table& table) {
-      schema = table.schema();
-      return table_defaults(given, keys, table.size(train::Split::Train));
+    const bool is_typo = args.data && !keys.contains("data.name") && store::is_missing(*args.data);
+    if (!is_typo && !names_own_data(given, keys)) return {};
+    return load_own_data(given, keys).map([&](const OwnData& data) {
+      prepared = data.prepared;
+      return data.defaults;
     });
   };
-  const auto check = [&](const store::RunSpec& config) -> Status {
+  const auto check = [&](store::RunSpec config) -> Status {
+    config.data.prepared = prepared;
     if (with_data && config.is_script()) {
       return fail(Code::InvalidArgument, "this run trains a script",
                   cat("type: paceline run --resume RUN ", config.model.name), "model.script");
@@ -238,7 +265,7 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
     if (auto ok = check_names(config, config.is_script() ? Workers::MayGrow : workers); !ok)
       return ok;
     if (config.is_lockstep()) return {};
-    if (auto ok = schema ? check_table_model(config, *schema, workers) : Status{}; !ok) return ok;
+    if (auto ok = prepared.empty() ? Status{} : check_own_model(config, workers); !ok) return ok;
     const Status fits = sync::check_workers(config.sync.policy, config.cluster.workers);
     if (!fits && workers == Workers::Fixed) return fail_at(fits.error(), "sync.policy");
     return with_data ? check_data(config) : Status{};
@@ -258,10 +285,12 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
   // A code needs bsp, so --code replaces the file's policy. A policy on the command line comes
   // later, and wins.
   if (args.code && trim(*args.code) != "none") implied.push_back({"sync.policy", "bsp", "--code"});
-  return completed(args, std::move(implied), [&](const auto& overrides) {
+  auto config = completed(args, std::move(implied), [&](const auto& overrides) {
     return file.empty() ? store::parse_run_spec("", "the command line", overrides, check, defaults)
                         : store::read_run_spec(file, overrides, check, defaults);
   });
+  if (config) config->data.prepared = prepared;
+  return config;
 }
 
 Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs& args) {
@@ -287,8 +316,8 @@ void drop_programs_and_paths(store::RunSpec& spec) {
   std::erase_if(spec.run.id, [](char c) { return c == '/' || c == '\0'; });  // W&B names a folder.
   spec.model.program.clear();
   spec.model.init_from.clear();
-  spec.data.path.clear();
-  if (spec.data.has_target_file()) spec.data.target.clear();
+  spec.data.prepared.clear();
+  for (const store::DataPath& path : store::data_paths(spec.data)) (spec.data.*path.member).clear();
 }
 
 std::vector<std::string> program_with_arguments(const store::RunSpec& spec) {
@@ -304,21 +333,18 @@ std::string program_words(const store::RunSpec& spec) {
 }
 
 std::string input_words(const store::RunSpec& spec) {
-  const auto data = train::find_data(spec.data.name);
-  const bool has_program = !spec.model.program.empty();
-  const bool has_usual_data = !has_program && data && (*data)->default_path == spec.data.path;
   std::vector<std::string> words;
-  if (!spec.data.path.empty() && !has_usual_data)
-    words = {"--data", launch::quoted(spec.data.path)};
-  if (spec.data.has_target_file())
-    words.push_back(cat("--target ", launch::quoted(spec.data.target)));
-  if (has_program) words.push_back(cat("-- ", program_words(spec)));
+  for (const store::DataPath& path : paths_to_name(spec))
+    words.push_back(cat(path.option, " ", launch::quoted(spec.data.*path.member)));
+  if (!spec.model.program.empty()) words.push_back(cat("-- ", program_words(spec)));
   return join(words, " ");
 }
 
 bool names_key(const ConfigArgs& args, std::string_view key) {
   if (key == "data.path" && args.data) return true;
   if (key == "data.target" && args.target) return true;
+  if (key == "data.validation_path" && args.validation) return true;
+  if (key == "data.validation_target" && args.validation_target) return true;
   if (key == "model.program" && !args.program.empty()) return true;
   return std::ranges::any_of(args.set, [&](const std::string& setting) {
     const auto override = store::parse_override(setting);

@@ -17,8 +17,8 @@ namespace paceline::launch {
 enum class Workers : bool { Fixed, MayGrow };
 
 // Begins with the file args.config. Without a file it begins with the run that args.resume names,
-// or else with the defaults. It reads a table whole, so a bad cell is an error before the run
-// starts. If `with_data` is set, the files of the data set must exist and have the right sizes.
+// or else with the defaults. It prepares the user's own files, so bad data is an error before the
+// run starts. If `with_data` is set, the files of the data set must exist and have the right sizes.
 Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data = false,
                                    Workers workers = Workers::Fixed);
 // Begins with TOML text.
@@ -27,7 +27,9 @@ Result<store::RunSpec> load_config_text(std::string_view text, const ConfigArgs&
 Result<store::RunSpec> apply_options(store::RunSpec spec, const ConfigArgs& args,
                                      std::vector<store::Override> more = {});
 
-// Checks that the files of the data set exist.
+// Returns the key of a data path that the spec has and `args` do not name, or an empty text.
+std::string_view unnamed_data_key(const store::RunSpec& spec, const ConfigArgs& args);
+// Checks that the files of a built-in data set exist.
 Status check_data(const store::RunSpec& config);
 
 // Removes what would let another's spec choose what this machine runs, reads or writes.

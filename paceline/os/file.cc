@@ -93,6 +93,14 @@ Result<Payload> map_file(const std::string& path) {
   return fail(Code::Refused, std::strerror(errno), {}, path);
 }
 
+// A program can restore the time of the last write, but not that of the last change.
+std::string stamp_of(const fs::path& path) {
+  struct stat status {};
+  if (stat(path.c_str(), &status) != 0) return {};
+  return cat(status.st_ino, ":", status.st_size, ":", status.st_mtim.tv_sec, ".",
+             status.st_mtim.tv_nsec, ":", status.st_ctim.tv_sec, ".", status.st_ctim.tv_nsec);
+}
+
 bool can_execute(const fs::path& path) { return access(path.c_str(), X_OK) == 0; }
 
 }  // namespace paceline::os

@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <cstdio>
 #include <filesystem>
+#include <string>
 #include <string_view>
 
 #include "paceline/base/bytes.h"
@@ -42,6 +43,10 @@ bool reopen(const Fd& fd, const std::filesystem::path& path);
 
 // Maps a whole file for reading. Returns NotFound, Corruption if it is empty, or Refused.
 Result<Payload> map_file(const std::string& path);
+
+// Returns a text that changes if the file is written, replaced or copied. It is empty after an
+// error.
+std::string stamp_of(const std::filesystem::path& path);
 
 bool can_execute(const std::filesystem::path& path);
 

@@ -36,7 +36,8 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
 
 std::string builtin_worker(const store::RunSpec& spec, const Programs& programs) {
   const std::string with_libtorch = programs.paceline + "-worker";
-  const bool uses_libtorch = !spec.data.is_table() && os::can_execute(with_libtorch);
+  const bool prefers_eigen = !spec.data.is_builtin() && spec.model.is_dense();
+  const bool uses_libtorch = !prefers_eigen && os::can_execute(with_libtorch);
   return uses_libtorch ? with_libtorch : programs.paceline + "-eigen-worker";
 }
 

@@ -398,7 +398,6 @@ int run_worker(const std::string& folder, std::uint32_t index,
           cat("the description of the model's inputs exceeds ", protocol::kMaxList, " bytes"),
           "use fewer columns, or a shorter text");
     }
-    if (index == 0 && !parts->notice.empty()) process.send(Notice{parts->notice});
     core::ps::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
     return work(process, trainer);
   });

@@ -68,31 +68,58 @@ void each_key(C& config, const Visit& visit) {
             false},
         model.init_from);
   visit(Key{"data.name",
-            "One of `paceline list datasets`, or `table`, which `data.target` implies.", kName},
+            "One of `paceline list datasets`. Or `table` or `images` for your own files, which "
+            "`data.path` implies.",
+            kName},
         data.name);
   visit(Key{"data.path",
-            "Your CSV or .npy file, your program's data, or the folder of a built-in data set. "
-            "Empty: the folder of its package."},
+            "Your table, your images, a prepared data set, your program's data, or the folder of a "
+            "built-in data set. Empty: the folder of its package."},
         data.path);
-  visit(Key{"data.target",
-            "Tables: the column to predict, or a .npy file with the targets.",
-            {},
-            data.is_table()},
-        data.target);
-  visit(
-      Key{"data.ignore", "Tables: columns to leave out, separated by commas.", {}, data.is_table()},
-      data.ignore);
-  visit(Key{"data.task",
-            "Tables: `classification` or `regression`. `auto`: classification for texts, or for at "
-            "most 20 different integers.",
-            {},
-            data.is_table()},
-        data.task);
-  visit(Key{"data.validation",
-            "Tables: share of the rows that are held out for the test metrics.",
-            {0, 0.9},
-            data.is_table()},
-        data.validation);
+  // A configuration lists the other keys of [data] only if they are set.
+  const auto visit_data = [&](std::string_view name, std::string_view doc, auto& member,
+                              Limits limits = {}) {
+    visit(Key{name, doc, limits, false}, member);
+  };
+  visit_data("data.target", "The column to predict, or a .npy file with the targets.", data.target);
+  visit_data("data.ignore", "Columns to leave out, separated by commas.", data.ignore);
+  visit_data("data.numeric", "Columns to use as numbers, whatever they look like.", data.numeric);
+  visit_data("data.categorical", "Columns to use as categories, whatever they look like.",
+             data.categorical);
+  visit_data("data.task", "`classification` or `regression`. `auto`: the targets decide.",
+             data.task);
+  visit_data("data.validation", "Share of your samples that is held out for the test metrics.",
+             data.validation, {0, 0.9});
+  visit_data("data.validation_path", "Validation data, instead of that random share.",
+             data.validation_path);
+  visit_data("data.validation_target", "Its .npy file of targets, if `data.target` is such a file.",
+             data.validation_target);
+  visit_data("data.header", "Whether a CSV file's first line names the columns. If unset, a guess.",
+             data.header);
+  visit_data("data.separator",
+             "What separates a CSV file's cells: a comma, a semicolon, a vertical bar, a space or "
+             "`tab`. Empty: a guess.",
+             data.separator);
+  visit_data("data.decimal", "A CSV file's decimal mark: a point or a comma. Empty: a guess.",
+             data.decimal);
+  visit_data("data.missing",
+             "Texts and numbers that mark a missing value, separated by commas. Empty cells and "
+             "NaN are always missing.",
+             data.missing);
+  visit_data("data.max_categories", "Number of a column's most frequent values that get an input.",
+             data.max_categories, {1, 10'000});
+  visit_data(
+      "data.clip_outliers",
+      "Clips extreme numbers, and leaves out the rows of a regression whose target is extreme.",
+      data.clip_outliers);
+  visit_data("data.image_size",
+             "Height and width of the images, in pixels. 0: their own size. Image files get 32 if "
+             "their sizes differ or exceed 64.",
+             data.image_size, {0, 1024});
+  visit_data("data.schema", "The schema of an earlier model, as JSON. `--init-from` sets it.",
+             data.schema);
+  visit_data("data.prepared", "Folder of the prepared data set on this machine. Paceline sets it.",
+             data.prepared);
   visit(Key{"train.samples",
             "Budget of the run in samples (for a script: batches). Set this or `train.epochs`. 0: "
             "your script or program trains without a budget.",
@@ -132,7 +159,8 @@ void each_key(C& config, const Visit& visit) {
         optimizer.config.eps);
   visit(Key{"optimizer.lr_scale",
             "`per_sample`: scales the learning rate of an update by its share of a superstep's "
-            "samples. `per_update`: each update has the full learning rate."},
+            "samples. `sqrt_workers`: also by the square root of the number of workers. "
+            "`per_update`: each update has the full learning rate."},
         optimizer.lr_scale);
   visit(Key{"optimizer.momentum_scale",
             "`backdated` corrects sgd and adam for stale and partial updates, and lowers the "

@@ -546,6 +546,18 @@ std::string_view to_string(LearningTask task) {
   return task == LearningTask::Regression ? "regression" : "classification";
 }
 
+std::vector<DataPath> data_paths(const RunSpec::Data& data) {
+  using Data = RunSpec::Data;
+  std::vector<DataPath> paths{
+      {"data.path", "--data", &Data::path},
+      {"data.validation_path", "--validation", &Data::validation_path},
+      {"data.validation_target", "--validation-target", &Data::validation_target}};
+  if (data.has_target_file())
+    paths.insert(paths.begin() + 1, {"data.target", "--target", &Data::target});
+  std::erase_if(paths, [&](const DataPath& path) { return (data.*path.member).empty(); });
+  return paths;
+}
+
 RunSpec script_defaults() {
   RunSpec spec;
   spec.train.samples = 0;     // The run ends when the script does.

@@ -74,19 +74,33 @@ struct RunSpec {
     // The run whose trained model gives the first weights. The coordinator never opens this path.
     // It reads the copy in RunFolder::initial_model().
     std::string init_from = {};
+    // A model of dense layers needs no LibTorch.
+    bool is_dense() const { return name.starts_with("mlp") || name == "softmax"; }
     bool operator==(const Model&) const = default;
   } model;
   struct Data {
     std::string name = "fashion_mnist";
     std::string path;
-    // The remaining members describe a table: the user's CSV or .npy file.
-    std::string target;
-    std::string ignore;  // Columns, separated by commas.
+    // The remaining members describe the user's own files. Lists are separated by commas.
+    std::string target = {};
+    std::string ignore = {};
+    std::string numeric = {};
+    std::string categorical = {};
     LearningTask task = LearningTask::Auto;
-    double validation = 0.1;  // Share of the rows.
-    bool is_table() const { return name == "table"; }
+    double validation = 0.1;  // Share of the samples.
+    std::string validation_path = {};
+    std::string validation_target = {};
+    std::optional<bool> header = {};
+    std::string separator = {};
+    std::string decimal = {};
+    std::string missing = "NA,N/A,n/a,#N/A,null,NULL,?";
+    std::uint32_t max_categories = 100;
+    bool clip_outliers = true;
+    std::uint32_t image_size = 0;
+    std::string schema = {};
+    std::string prepared = {};
+    bool is_builtin() const { return name != "table" && name != "images"; }
     bool has_target_file() const { return target.ends_with(".npy"); }
-    std::string target_file() const { return has_target_file() ? target : ""; }
     bool operator==(const Data&) const = default;
   } data;
   struct Train {
@@ -160,6 +174,15 @@ struct RunSpec {
   std::string_view unit() const { return is_script() ? "batches" : "samples"; }
   bool operator==(const RunSpec&) const = default;
 };
+
+// A key of [data] that names a file or a folder. Each machine has its own value.
+struct DataPath {
+  std::string_view key;
+  std::string_view option;
+  std::string RunSpec::Data::*member;
+};
+// Returns those that are set.
+std::vector<DataPath> data_paths(const RunSpec::Data& data);
 
 // `paceline run` begins with these values. `paceline train` begins with RunSpec{}.
 RunSpec script_defaults();

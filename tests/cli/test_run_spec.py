@@ -10,7 +10,9 @@ SETTINGS = {
     "run.seed": 7, "run.dir": "elsewhere", "run.save_timeout": 11, "run.checkpoint_every": 12,
     "run.checkpoint_every_samples": 13, "run.checkpoints": 3,
     "data.name": "mnist", "data.path": "/data", "data.ignore": "id", "data.task": "regression",
-    "data.validation": 0.25,
+    "data.validation": 0.25, "data.numeric": "a", "data.categorical": "b", "data.header": False, "data.separator": ";",
+    "data.decimal": ",", "data.missing": "-", "data.max_categories": 5, "data.clip_outliers": False,
+    "data.image_size": 8, "data.schema": "{}",
     "train.samples": 1000, "train.target_accuracy": 0.5, "train.stop_at_target": True,
     "train.eval_every_samples": 14, "train.evaluate": True,
     "optimizer.lr": 0.25, "optimizer.weight_decay": 0.125, "optimizer.lr_scale": "per_update",
@@ -41,7 +43,8 @@ OTHERS = {
 }
 OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would wait.
 OTHERS |= {"train.batch_size"}  # A script allows only 1.
-OTHERS |= {"data.target"}  # A script has no table. tests/e2e/test_tables.py resumes one.
+# A script has no table. tests/e2e/test_tables.py resumes one.
+OTHERS |= {"data.target", "data.validation_path", "data.validation_target", "data.prepared"}
 OTHERS |= {"sync.exact", "sync.force_sharing"}  # They exclude merges.
 OTHERS |= {"train.patience", "model.init_from"}  # They are not for scripts. See tests/e2e/test_early_stopping.py.
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}

@@ -1,15 +1,15 @@
-"""`paceline train --data` and `paceline predict`. paceline/trainers/tabular tests the CSV format and the split."""
+"""`paceline train --data` and `paceline predict`. paceline/trainers tests the formats, the guesses and the split."""
 
-import csv
 import io
 import json
+import pathlib
+import re
 import subprocess
 
 import numpy as np
 import pandas as pd
 import pytest
-from conftest import DEADLINE, PACELINE
-from safetensors import safe_open
+from conftest import BIN, DEADLINE, PACELINE, ROOT, wait_for
 
 # Only standardized features can be learned.
 FEATURES = np.random.default_rng(0).normal([1000, 0], [50, 0.01], (200, 2))
@@ -28,67 +28,152 @@ def paceline(*words, code=0):
     return done
 
 
-def predictions(file):
-    return [cell for (cell,) in csv.reader(io.StringIO(paceline("predict", "latest", file).stdout))]
+def predictions(file, *options):
+    return pd.read_csv(io.StringIO(paceline("predict", "latest", file, *options).stdout))
 
 
-def test_a_csv_file_trains_predicts_its_label_names_and_resumes_only_with_the_same_data():
+def predictions_of_the_guide():
+    """Runs the guide's script, which applies the model to new.csv without Paceline."""
+    variables = {}
+    exec(re.search(r"```python\n(.*?)```", (ROOT / "docs/how-to/tables.md").read_text(), re.S)[1], variables)
+    return variables["predictions"]
+
+
+def messy_table():
+    """The size depends on two numbers with gaps and on a colour. A fifth of the rows are large."""
+    colour = np.resize(["red", "green", "blue"], 200)
+    size = np.where(SCORES + 2 * (colour == "red") > 2.2, 'large, "XL"', "small")
+    table = pd.DataFrame({"id": range(200), "a": FEATURES[:, 0], "size": size, "b": FEATURES[:, 1], "colour": colour})
+    table.loc[::40, "a"] = np.nan
+    return table
+
+
+def test_a_csv_file_trains_and_predicts_its_labels_as_the_guides_script_does():
     long_name = "b" * 20_000  # The schema exceeds the limit of a message's text.
-    table = pd.DataFrame(
-        {"a": FEATURES[:, 0], "size": np.where(SCORES > 0, 'large, "XL"', "small"), long_name: FEATURES[:, 1]}
-    )
-    table = table.assign(id=range(200), name="text")
-    table.to_csv("t.csv")
-    done = paceline("train", "--data", "t.csv", "--target", "size", "--ignore", "id", "--ignore", "name", *SMALL)
-    assert "180 training rows, 20 validation rows, 2 features; classification of 'size' into 2 classes" in done.stderr
-    table[[long_name, "a"]].assign(note="text").to_csv("new.csv", index=False)
-    header, *labels = predictions("new.csv")
-    assert header == "size" and np.mean(table["size"] == labels) > 0.95
+    table = messy_table().rename(columns={"b": long_name})
+    table.to_csv("t.csv.gz", sep=";", decimal=",")
+    done = paceline("train", "--data", "t.csv.gz", "--target", "size", *SMALL)
+    assert "180 training rows, 20 validation rows" in done.stderr
+    assert re.search(r"\n  id +left out: a row counter", done.stderr)
+    assert re.search(r"baseline: +accuracy 75.00%", done.stdout)
 
-    table.drop(columns="a").to_csv("new.csv")
-    assert "new.csv: there is no column 'a'" in paceline("predict", "latest", "new.csv", code=3).stderr
+    new = table[["colour", long_name, "a"]].assign(note="text")
+    new.loc[0, "colour"] = "violet"
+    new.to_csv("new.csv", index=False)
+    predicted = predictions("new.csv", "--probabilities")
+    assert list(predicted) == ["size", 'probability_large, "XL"', "probability_small"]
+    assert np.mean(predicted["size"] == table["size"]) > 0.9
+    assert list(predicted["size"]) == predictions_of_the_guide()
+    assert np.array_equal(predicted["probability_small"] > 0.5, predicted["size"] == "small")
+    np.testing.assert_allclose(predicted.iloc[:, 1:].sum(axis=1), 1, rtol=1e-6)
+
+    done = paceline("predict", "latest", "new.csv", "--json")
+    run = pathlib.Path("runs/latest").resolve().name
+    assert run in done.stderr and "column 'colour': 1 rare or unseen value" in done.stderr
+    assert json.loads(done.stdout)["predictions"] == list(predicted["size"])
+    new.drop(columns=["a", "colour"]).to_csv("new.csv")
+    assert "new.csv: there are no columns 'a', 'colour'" in paceline("predict", "latest", "new.csv", code=3).stderr
+
+
+def test_a_run_resumes_only_with_the_same_data_and_a_new_run_takes_over_its_model():
+    table = messy_table()
+    table[:150].to_csv("t.csv", index=False)
+    table[150:].to_csv("v.csv", index=False)
+    files = ["--data", "t.csv", "--validation", "v.csv"]
+    first = json.loads(paceline("train", *files, "--target", "size", "--json", *SMALL).stdout)
+    assert first["test_accuracy"] == np.mean(predictions("v.csv")["size"] == table["size"][150:].to_numpy())
+
     resume = ["train", "--resume", "latest", "--epochs", "50", "--json"]
-    assert "add --data" in paceline(*resume, code=2).stderr
-    assert "other layers" in paceline(*resume, "--data", "t.csv", "--hidden", "5", code=2).stderr
-    assert json.loads(paceline(*resume, "--data", "t.csv").stdout)["samples_budget"] == 50 * 180
-    table.assign(a=-table["a"]).to_csv("t.csv")
-    assert "the data differs" in paceline(*resume, "--data", "t.csv", "--epochs", "60", code=2).stderr
+    assert "v.csv" in paceline(*resume, "--data", "t.csv", code=2).stderr
+    assert "other layers" in paceline(*resume, *files, "--hidden", "5", code=2).stderr
+    assert json.loads(paceline(*resume, *files).stdout)["samples_budget"] == 50 * 150
+    assert len(list(pathlib.Path("runs/prepared").glob("t-*"))) == 1
+    before = predictions("v.csv", "--probabilities")
+
+    # Next month's table has other statistics and one class, which would give another schema.
+    table[table["size"] == "small"].assign(a=2000).to_csv("t.csv", index=False)
+    assert "--init-from" in paceline(*resume, *files, code=2).stderr
+    start = ["train", "--data", "t.csv", "--init-from", "latest", "--epochs", "1", "--set=optimizer.lr=1e-30"]
+    assert "data.ignore would have no effect" in paceline(*start, "--ignore", "a", code=2).stderr
+    paceline(*start)
+    paceline("train", "--resume", "latest", "--data", "t.csv", "--epochs", "2")
+    pd.testing.assert_frame_equal(predictions("v.csv", "--probabilities"), before)
 
 
-def test_arrays_train_a_regression_whose_predictions_are_those_of_numpy():
+def test_arrays_train_a_regression_whose_predictions_are_those_of_the_guides_script():
     targets = 5000 + 100 * SCORES
     np.save("x.npy", np.asfortranarray(FEATURES))
     np.save("y.npy", targets.astype("int32"))
     output = paceline("train", "--data", "x.npy", "--target", "y.npy", *SMALL).stdout
-    assert "test loss" in output and "accuracy" not in output
-    predicted = np.array(predictions("x.npy")[1:], float)
+    assert "R²" in output and "accuracy" not in output
+    predicted = predictions("x.npy")["target"]
     assert np.mean((predicted - targets) ** 2) < 0.05 * targets.var()
+    pd.DataFrame(FEATURES).to_csv("new.csv", index=False)
+    np.testing.assert_allclose(predicted, predictions_of_the_guide(), rtol=1e-5)
 
-    with safe_open("runs/latest/checkpoints/final.safetensors", "np") as model:
-        schema = json.loads(model.metadata()["inputs"])
-        values = (FEATURES - [column["mean"] for column in schema["features"]]) / [
-            column["scale"] for column in schema["features"]
-        ]
-        for layer in ("dense1", "dense2", "dense3"):
-            outputs = values @ model.get_tensor(f"{layer}.weight").T + model.get_tensor(f"{layer}.bias")
-            values = outputs.clip(min=0)
-    np.testing.assert_allclose(
-        predicted, outputs[:, 0] * schema["target"]["scale"] + schema["target"]["mean"], rtol=1e-5
-    )
-    for order in "CF":  # These files have several blocks.
-        np.save("many.npy", np.tile(FEATURES, (330, 1)).copy(order))
-        assert np.array_equal(np.array(predictions("many.npy")[1:], float), np.tile(predicted, 330))
+    np.save("many.npy", np.tile(FEATURES, (3, 1)))  # These rows need several batches.
+    assert np.array_equal(predictions("many.npy")["target"], np.tile(predicted, 3))
     np.save("wide.npy", np.ones((4, 3)))
-    assert (
-        "wide.npy: expected the shape (rows, 2), got (rows, 3)"
-        in paceline("predict", "latest", "wide.npy", code=3).stderr
-    )
+    assert "wide.npy: expected the 2 columns" in paceline("predict", "latest", "wide.npy", code=3).stderr
+    assert "no probabilities" in paceline("predict", "latest", "x.npy", "--probabilities", code=2).stderr
+
+
+def test_a_second_machine_joins_with_its_own_copy_of_the_files_or_of_the_prepared_data(tmp_path):
+    messy_table().to_csv("t.csv", index=False)
+    messy_table()[:20].to_csv("v.csv", index=False)
+    files = ["--data", "t.csv", "--validation", "v.csv"]
+    with open("first.log", "w") as log:
+        words = ["train", *files, "--target", "size", "--open=127.0.0.1:0", "--min-machines", "3", *SMALL]
+        first = subprocess.Popen([PACELINE, *words], stdout=log, stderr=log)
+    others = []
+    try:
+        text = tmp_path / "first.log"
+        key = wait_for("the invitation", lambda: re.search(r"paceline join (\S+) ", text.read_text()))[1]
+        assert "--validation" in paceline("join", key, "--data", "t.csv", "--set=run.dir=0", code=2).stderr
+        (prepared,) = pathlib.Path("runs/prepared").glob("t-*")
+        for number, data in enumerate([files, ["--data", prepared]]):
+            others.append(subprocess.Popen([PACELINE, "join", key, *data, f"--set=run.dir={number}"]))
+        assert [process.wait(DEADLINE) for process in [first, *others]] == [0, 0, 0], text.read_text()
+    finally:
+        for process in [first, *others]:
+            process.kill()
+
+
+@pytest.mark.parametrize("model", ["mlp", pytest.param("resnet20", marks=pytest.mark.full)])
+def test_a_folder_of_images_trains_and_predicts_files_and_arrays(model):
+    rng = np.random.default_rng(0)
+    is_red = np.arange(60) % 2 == 1
+    pixels = rng.integers(100, size=(60, 8, 8, 3), dtype=np.uint8)
+    pixels[is_red, :, :, 0] += 100
+    for number, picture in enumerate(pixels):
+        path = pathlib.Path(f"pictures/{'red' if is_red[number] else 'grey'}/{number}.ppm")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(b"P6 8 8 255\n" + picture.tobytes())
+    pathlib.Path("pictures/red/broken.png").write_bytes(b"\x89PNG\r\n\x1a\n")
+    words = ["train", "--data", "pictures", f"--set=model.name={model}", "-np", "1", "--epochs", "10"]
+    words += ["--validation", "pictures"]
+    assert re.search(r"red/broken.png.* left out", paceline(*words).stderr)
+
+    done = paceline("predict", "latest", "pictures", code=3)
+    assert "pictures/red/broken.png" in done.stderr
+    predicted = pd.read_csv(io.StringIO(done.stdout))
+    assert len(predicted) == 60 and list(predicted["class"]) == list(predicted["file"].str.split("/").str[1])
+    np.save("large.npy", pixels.repeat(2, 1).repeat(2, 2))
+    assert np.array_equal(predictions("large.npy")["class"] == "red", is_red)
+    np.save("floats.npy", pixels / 255)
+    assert "expected uint8 images" in paceline("predict", "latest", "floats.npy", code=3).stderr
+
+    pathlib.Path("bin").mkdir()
+    for program in ("paceline", "paceline-eigen-worker"):
+        pathlib.Path("bin", program).write_bytes((BIN / program).read_bytes())
+        pathlib.Path("bin", program).chmod(0o755)
+    done = subprocess.run(["bin/paceline", *words[:3]], capture_output=True, text=True, timeout=DEADLINE)
+    assert done.returncode == 5 and "alexnet_small needs LibTorch" in done.stderr and "make build" in done.stderr
 
 
 @pytest.mark.parametrize(
     "features, targets, message",
     [
-        ([[1, 2], [3, np.nan]], [0, 1], "x.npy[1]: column '1': expected a finite float32, got 'nan'"),
         ([[1], [2], [3]], [0, 1], "x.npy[2]: this row has no target"),
         ([[1], [2]], [[0, 1], [1, 0]], "y.npy: expected the shape (rows,), got 2 columns"),
         (1, [0], "x.npy: expected the shape (rows, columns), got '()'"),
@@ -99,17 +184,14 @@ def test_a_bad_array_starts_no_run(tmp_path, features, targets, message):
     np.save("x.npy", features)
     np.save("y.npy", targets)
     assert message in paceline("train", "--data", "x.npy", "--target", "y.npy", code=3).stderr
-    assert not (tmp_path / "runs").exists()
+    assert not list(tmp_path.glob("runs/*/*.toml")) and not list(tmp_path.glob("runs/**/*.npy"))
 
 
-@pytest.mark.parametrize("epochs, message", [("1", "the loss began at"), ("40", "'dense.weight' is NaN")])
+@pytest.mark.parametrize("epochs, message", [("1", "the loss began at"), ("40", "is NaN|gradient is not finite")])
 def test_a_diverged_run_says_so(epochs, message):
     np.save("t.npy", np.column_stack([FEATURES, SCORES]))
-    settings = [
-        f"--set={setting}"
-        for setting in ("model.name=softmax", "optimizer.name=sgd", "optimizer.lr=10", "sync.policy=bsp")
-    ]
-    done = paceline(
-        "train", "--data", "t.npy", "--target", "-1", "-np", "2", "--epochs", epochs, "--json", *settings, code=4
-    )
-    assert f"training has diverged: {message}" in json.loads(done.stdout)["error"]["what"]
+    settings = ["model.name=softmax", "optimizer.name=sgd", "optimizer.lr=10", "sync.policy=bsp", "train.patience=0"]
+    words = ["--data", "t.npy", "--target", "-1", "-np", "2", "--epochs", epochs, "--json"]
+    done = paceline("train", *words, *(f"--set={setting}" for setting in settings), code=4)
+    what = json.loads(done.stdout)["error"]["what"]
+    assert "training has diverged" in what and re.search(message, what)

@@ -25,7 +25,8 @@ namespace {
 using namespace paceline;  // NOLINT: a small program
 
 struct Setting {
-  train::Builtin builtin;
+  std::string model;
+  std::uint64_t seed = 0;
   double lr = 0;
   double momentum = 0;
   std::uint64_t samples = 0;
@@ -83,16 +84,18 @@ class Trainer {
 };
 
 Status run(const Setting& setting) {
-  const auto data = train::find_data(setting.builtin.data);
+  const auto data = train::load_examples("fashion_mnist", "", train::Split::Train);
   if (!data) return fail(data.error());
-  const auto source = train::make_source(setting.builtin);
+  const auto test = train::load_examples("fashion_mnist", "", train::Split::Test);
+  if (!test) return fail(test.error());
+  const auto source = train::torch_source(setting.model, *data, setting.seed);
   if (!source) return fail(source.error());
-  const auto evaluation = train::make_evaluation(setting.builtin);
+  const auto evaluation = train::torch_evaluation(setting.model, *test);
   if (!evaluation) return fail(evaluation.error());
   Trainer trainer(**source, setting);
 
   const optim::Schedule schedule{.name = optim::ScheduleName::Cosine, .warmup = setting.warmup};
-  const core::SampleOrder order(setting.builtin.seed, (*data)->train_samples);
+  const core::SampleOrder order(setting.seed, data->size);
   const auto begin = std::chrono::steady_clock::now();
   double loss = 0;
   for (std::uint64_t next = 0; next < setting.samples;) {
@@ -112,9 +115,9 @@ Status run(const Setting& setting) {
   const auto result = (*evaluation)->evaluate(trainer.parameters());
   if (!result) return fail(result.error());
   const std::string line =
-      cat(setting.builtin.model, " seed ", setting.builtin.seed, ": test accuracy ",
-          fixed(*result->accuracy, 4), ", test loss ", fixed(*result->loss, 4), ", train loss ",
-          fixed(loss, 4), ", ", fixed(seconds.count(), 1), " s, ",
+      cat(setting.model, " seed ", setting.seed, ": test accuracy ", fixed(*result->accuracy, 4),
+          ", test loss ", fixed(*result->loss, 4), ", train loss ", fixed(loss, 4), ", ",
+          fixed(seconds.count(), 1), " s, ",
           fixed(static_cast<double>(setting.samples) / seconds.count(), 0), " images/s, ",
           sha256_hex(std::as_bytes(trainer.parameters())).substr(0, 16));
   std::puts(line.c_str());
@@ -135,7 +138,8 @@ int main(int argc, char** argv) {
     return 2;
   }
   const auto whole = [&](std::size_t i) { return static_cast<std::uint64_t>(numbers[i]); };
-  const Setting setting{.builtin = {.model = argv[1], .seed = whole(0)},
+  const Setting setting{.model = argv[1],
+                        .seed = whole(0),
                         .lr = numbers[1],
                         .momentum = numbers[2],
                         .samples = whole(3),

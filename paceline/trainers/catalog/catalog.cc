@@ -266,6 +266,21 @@ Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image
   return tensors(model, image, classes).map([](const auto& list) { return float_count(list); });
 }
 
+Result<std::string> model_with(std::span<const Tensor> wanted, const Shape& image,
+                               std::int64_t classes) {
+  std::vector<std::string> widths;  // The biases of an MLP show the widths of its layers.
+  for (std::size_t bias = 1; bias + 1 < wanted.size(); bias += 2)
+    widths.push_back(cat(wanted[bias].size()));
+  std::vector<std::string> names;
+  for (const Model& model : models()) names.push_back(model.name);
+  names.push_back(cat("mlp:", join(widths, ",")));
+  for (const std::string& name : names) {
+    const auto own = tensors(name, image, classes);
+    if (own && std::ranges::equal(*own, wanted)) return name;
+  }
+  return fail(Code::Corruption, "the model does not fit its schema", "train it again");
+}
+
 std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t seed) {
   std::vector<float> flat;
   const Rng root(seed);
@@ -287,11 +302,15 @@ std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t
   return flat;
 }
 
+bool is_native(std::span<const Layer> layers) {
+  return std::ranges::all_of(layers, [](const Layer& layer) {
+    return layer.op == Op::Flatten || layer.op == Op::Dense || layer.op == Op::Relu;
+  });
+}
+
 bool is_native(std::string_view model, const Shape& image, std::int64_t classes) {
   const auto layers = layers_of(model, image, classes);
-  return layers && std::ranges::all_of(*layers, [](const Layer& layer) {
-           return layer.op == Op::Flatten || layer.op == Op::Dense || layer.op == Op::Relu;
-         });
+  return layers && is_native(*layers);
 }
 
 }  // namespace paceline::train

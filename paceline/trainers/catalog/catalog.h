@@ -97,15 +97,26 @@ Result<std::vector<Tensor>> tensors(std::string_view model, const Shape& image,
 Result<std::uint64_t> parameter_count(std::string_view model, const Shape& image,
                                       std::int64_t classes);
 
+// Returns the name of the model that has these tensors, such as "resnet20" or "mlp:64,32".
+Result<std::string> model_with(std::span<const Tensor> tensors, const Shape& image,
+                               std::int64_t classes);
+
 // Makes the initial parameters, which are the same on every machine. Weights are uniform in [-a, a]
 // with a = sqrt(6 / (fan_in + fan_out)) (Glorot and Bengio 2010). Batch norm's weights and
 // variances are 1, and all else is 0. Each tensor has a random stream of its own, named after it.
 std::vector<float> initial_values(std::span<const Tensor> tensors, std::uint64_t seed);
 
 // Returns whether the model has only Flatten, Dense and Relu, and so trains without LibTorch.
+bool is_native(std::span<const Layer> layers);
 bool is_native(std::string_view model, const Shape& image, std::int64_t classes);
-inline constexpr const char* kWithoutLibTorch =
-    "add `--set model.name=mlp`, or run `make build` in a clone of Paceline and use "
+inline constexpr const char* kGetLibTorch =
+    "run `make build` in a clone of Paceline, which installs LibTorch, and use "
     "build/release/bin/paceline";
+inline const std::string kWithoutLibTorch =
+    std::string(kGetLibTorch) + ". Or add `--set model.name=mlp`";
+
+// Maps the inputs of up to kMaxPredictions samples to their logits, or their standardized targets.
+using Predictor = std::function<Result<std::vector<float>>(std::span<const float> inputs)>;
+inline constexpr std::size_t kMaxPredictions = 256;
 
 }  // namespace paceline::train

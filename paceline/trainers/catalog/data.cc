@@ -468,6 +468,22 @@ float* Images::copy(std::uint64_t sample, float* to) const {
   return to;
 }
 
+Examples examples_of(std::shared_ptr<const Dataset> data) {
+  const auto read = [images = Images(data)](std::uint64_t sample, float* inputs) {
+    images.copy(sample, inputs);
+    return static_cast<float>(images.data().labels[sample]);
+  };
+  return {data->shape, data->classes, data->size(), read};
+}
+
+Result<Examples> load_examples(std::string_view name, const std::string& path, Split split) {
+  const auto source = find_data(name);
+  if (!source) return fail(source.error());
+  return load(**source, path, split).map([](Dataset data) {
+    return examples_of(std::make_shared<const Dataset>(std::move(data)));
+  });
+}
+
 std::string describe_inputs(const DataSource& source) {
   const auto list = [](const std::vector<float>& values) {
     std::vector<std::string> texts;

@@ -3,6 +3,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <span>
 #include <string>
@@ -88,7 +89,22 @@ class Images {
   std::shared_ptr<const Dataset> data_;
   std::vector<std::array<float, 256>> levels_;  // For each channel, a table of all pixel values.
 };
-// Describes that formula in Python's spelling, for the user of a saved model.
+
+// The samples of a data set, as a model gets them. Several threads may read at once.
+struct Examples {
+  Shape shape;
+  std::int64_t outputs = 0;  // The number of classes, or 1 for a regression.
+  std::uint64_t size = 0;
+  // Writes a sample's inputs. Returns its class, or the target of a regression.
+  std::function<float(std::uint64_t sample, float* inputs)> read = {};
+
+  bool is_regression() const { return outputs == 1; }
+};
+Examples examples_of(std::shared_ptr<const Dataset> data);
+// Reads one half of a built-in data set, as load() does.
+Result<Examples> load_examples(std::string_view name, const std::string& path, Split split);
+
+// Describes the formula of Images in Python's spelling, for the user of a saved model.
 std::string describe_inputs(const DataSource& source);
 
 // --- The formats, on bytes. Views point into the bytes; nothing is copied before it is checked.

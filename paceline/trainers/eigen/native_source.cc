@@ -2,13 +2,14 @@
 
 #include <algorithm>
 #include <array>
-#include <optional>
+#include <functional>
 #include <utility>
 
 #include <Eigen/Core>
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/trainers/catalog/class_scores.h"
 #include "paceline/trainers/eigen/multiplier.h"
 #include "paceline/trainers/eigen/sharded_matrix.h"
 
@@ -29,6 +30,7 @@ using Mode = Multiplier::Mode;
 
 // Samples computed at once. A larger batch runs in pieces and needs no extra memory.
 constexpr Index kRows = 256;
+static_assert(kRows >= kMaxPredictions);
 constexpr Index kPacket = 16;  // floats; a multiple of every instruction set's vector
 
 Index padded(Index size) { return (size + kPacket - 1) / kPacket * kPacket; }
@@ -85,22 +87,11 @@ ShardedMatrix<T> bias_of(const DenseLayer& layer, const std::vector<std::span<T>
   return {shards, static_cast<std::size_t>(layer.bias), 1, static_cast<std::size_t>(layer.out)};
 }
 
-// The samples of an image set or a table.
-struct Examples {
-  std::uint64_t size = 0;
-  // Writes a sample's features. Returns its class, or the target of a regression.
-  std::function<float(std::uint64_t sample, float* features)> read;
-};
-
-Examples examples_of(const std::shared_ptr<const Dataset>& data) {
-  return {data->size(), [images = Images(data)](std::uint64_t sample, float* features) {
-            images.copy(sample, features);
-            return static_cast<float>(images.data().labels[sample]);
-          }};
-}
-
-Examples examples_of(const std::shared_ptr<const Table>& table, Split split) {
-  return {table->size(split), std::bind_front(&Table::read, table, split)};
+// Returns the index of a row's first maximum. NaN counts as larger than any number.
+Index arg_max(const View& outputs, Index row) {
+  const auto less = [](float a, float b) { return a < b || (a == a && b != b); };
+  const float* const begin = outputs.data() + row * outputs.cols();
+  return std::max_element(begin, begin + outputs.cols(), less) - begin;
 }
 
 // A loss function compares a network's outputs [rows, width] with the targets [rows].
@@ -110,8 +101,6 @@ class Loss {
   // Returns the sum of the losses. It replaces the outputs by the gradient of `share` times that
   // sum.
   virtual double differentiate(View outputs, const float* targets, float share) = 0;
-  // Returns nothing if the task has no accuracy.
-  virtual std::optional<Index> count_correct(const View& outputs, const float* targets) const = 0;
 };
 
 class SquaredError final : public Loss {
@@ -125,8 +114,6 @@ class SquaredError final : public Loss {
     }
     return loss;
   }
-
-  std::optional<Index> count_correct(const View&, const float*) const override { return {}; }
 };
 
 class CrossEntropy final : public Loss {
@@ -148,7 +135,8 @@ class CrossEntropy final : public Loss {
       for (Index i = 0; i < classes; ++i) sum += outputs(row, i);
       sums_[row] = sum;
       const float factor = share / sum;
-      for (Index i = 0; i < classes; ++i) outputs(row, i) *= factor;
+      for (Index i = 0; i < classes; ++i)
+        outputs(row, i) = outputs(row, i) < kNegligible ? 0 : outputs(row, i) * factor;
       outputs(row, static_cast<Index>(targets[row])) -= share;
     }
     logs_ = sums_.log();
@@ -156,21 +144,10 @@ class CrossEntropy final : public Loss {
     return loss;
   }
 
-  std::optional<Index> count_correct(const View& outputs, const float* targets) const override {
-    Index correct = 0;
-    for (Index row = 0; row < outputs.rows(); ++row) {
-      if (arg_max(outputs, row) == static_cast<Index>(targets[row])) ++correct;
-    }
-    return correct;
-  }
-
  private:
-  // Returns the index of a row's first maximum. NaN counts as larger than any number.
-  static Index arg_max(const View& outputs, Index row) {
-    const auto less = [](float a, float b) { return a < b || (a == a && b != b); };
-    const float* const begin = outputs.data() + row * outputs.cols();
-    return std::max_element(begin, begin + outputs.cols(), less) - begin;
-  }
+  // A confident model has tiny probabilities. They would become subnormal numbers in the backward
+  // pass, with which processors compute many times slower.
+  static constexpr float kNegligible = 0x1p-40F;
 
   Buffer sums_ = Buffer::Ones(kRows);
   Buffer logs_;
@@ -212,24 +189,28 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
 
   Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
     set_parameters({&parameters, 1});
-    core::EvaluationResult result;
+    ClassScores scores(static_cast<std::size_t>(samples_.outputs));
+    double loss = 0;
     for (std::uint64_t from = 0; from < samples_.size; from += kRows) {
       const auto count = static_cast<Index>(std::min<std::uint64_t>(samples_.size - from, kRows));
       for (Index row = 0; row < count; ++row) take(from + static_cast<std::uint64_t>(row), row);
       const View outputs = forward(count);
-      if (const auto correct = loss_->count_correct(outputs, targets_.data()))
-        result.accuracy = result.accuracy.value_or(0) + static_cast<double>(*correct);
-      result.loss = result.loss.value_or(0) + loss_->differentiate(outputs, targets_.data(), 1);
+      for (Index row = 0; row < count && !samples_.is_regression(); ++row) {
+        scores.add(static_cast<std::size_t>(targets_[static_cast<std::size_t>(row)]),
+                   static_cast<std::size_t>(arg_max(outputs, row)));
+      }
+      loss += loss_->differentiate(outputs, targets_.data(), 1);
     }
-    if (result.accuracy) *result.accuracy /= static_cast<double>(samples_.size);
-    if (result.loss) *result.loss /= static_cast<double>(samples_.size);
-    return result;
+    return evaluation_of(samples_, loss, scores);
   }
 
-  std::span<const float> predict(std::span<const float> features) {
-    PACELINE_CHECK(std::ssize(features) == layers_.front().in, "the features are the model's");
-    std::ranges::copy(features, features_.data());
-    return {forward(1).data(), static_cast<std::size_t>(layers_.back().out)};
+  std::vector<float> predict(std::span<const float> inputs) {
+    const Index rows = std::ssize(inputs) / layers_.front().in;
+    PACELINE_CHECK(rows <= kRows && std::ssize(inputs) % layers_.front().in == 0,
+                   "the inputs are those of one batch");
+    std::ranges::copy(inputs, features_.data());
+    const View outputs = forward(rows);
+    return {outputs.data(), outputs.data() + outputs.size()};
   }
 
   // Keeps a copy of the parameters.
@@ -354,30 +335,35 @@ class DenseNetwork final : public core::GradientSource, public core::Evaluation 
   std::array<float, kRows> targets_{};
 };
 
-template <typename LossFunction>
-core::Sources dense_sources(std::span<const Layer> layers, const Examples& train,
-                            const Examples& test, std::uint64_t seed) {
-  return {std::make_unique<DenseNetwork>(layers, train, std::make_unique<LossFunction>(), seed),
-          std::make_unique<DenseNetwork>(layers, test, std::make_unique<LossFunction>(), seed)};
+Result<std::unique_ptr<DenseNetwork>> dense_network(std::string_view model, const Examples& samples,
+                                                    std::uint64_t seed) {
+  const auto layers = native_layers(model, samples.shape, samples.outputs);
+  if (!layers) return fail(layers.error());
+  std::unique_ptr<Loss> loss = std::make_unique<CrossEntropy>();
+  if (samples.is_regression()) loss = std::make_unique<SquaredError>();
+  return std::make_unique<DenseNetwork>(*layers, samples, std::move(loss), seed);
 }
 
 }  // namespace
 
-Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,
-                                  std::shared_ptr<const Dataset> test, std::uint64_t seed) {
-  const auto layers = native_layers(model, train->shape, train->classes);
-  if (!layers) return fail(layers.error());
-  return dense_sources<CrossEntropy>(*layers, examples_of(train), examples_of(test), seed);
+Result<std::unique_ptr<core::GradientSource>> native_source(std::string_view model,
+                                                            const Examples& train,
+                                                            std::uint64_t seed) {
+  return dense_network(model, train, seed);
 }
 
-Result<core::Sources> table_sources(std::string_view model, std::shared_ptr<const Table> table,
-                                    std::uint64_t seed) {
-  const Schema& schema = table->schema();
-  const auto layers = native_layers(model, schema.input_shape(), schema.outputs());
-  if (!layers) return fail(layers.error());
-  const auto make =
-      schema.is_regression() ? dense_sources<SquaredError> : dense_sources<CrossEntropy>;
-  return make(*layers, examples_of(table, Split::Train), examples_of(table, Split::Test), seed);
+Result<std::unique_ptr<core::Evaluation>> native_evaluation(std::string_view model,
+                                                            const Examples& test) {
+  return dense_network(model, test, 0);
+}
+
+Result<core::Sources> make_native(std::string_view model, std::shared_ptr<const Dataset> train,
+                                  std::shared_ptr<const Dataset> test, std::uint64_t seed) {
+  auto gradients = native_source(model, examples_of(std::move(train)), seed);
+  if (!gradients) return fail(gradients.error());
+  auto evaluation = native_evaluation(model, examples_of(std::move(test)));
+  if (!evaluation) return fail(evaluation.error());
+  return core::Sources{std::move(*gradients), std::move(*evaluation)};
 }
 
 Predictor make_predictor(std::span<const Layer> layers, std::span<const float> parameters) {

@@ -1,8 +1,10 @@
 #include "paceline/trainers/libtorch/model.h"
 
+#include <algorithm>
 #include <memory>
 #include <utility>
 
+#include <ATen/core/grad_mode.h>
 #include <ATen/ops/arange.h>
 #include <ATen/ops/batch_norm.h>
 #include <ATen/ops/constant_pad_nd.h>
@@ -12,6 +14,7 @@
 #include <ATen/ops/from_blob.h>
 #include <ATen/ops/max_pool2d.h>
 
+#include "paceline/trainers/catalog/class_scores.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"
 
@@ -36,12 +39,13 @@ at::Tensor shortcut(const at::Tensor& in, const Layer& layer) {
 
 }  // namespace
 
-CatalogModel::CatalogModel(std::vector<Layer> layers, std::uint64_t seed)
+CatalogModel::CatalogModel(const std::vector<Layer>& layers, std::uint64_t seed)
+    : CatalogModel(layers, initial_values(train::tensors(layers), seed)) {}
+
+CatalogModel::CatalogModel(std::vector<Layer> layers, std::vector<float> values)
     : layers_(std::move(layers)) {
-  const std::vector<Tensor> list = train::tensors(layers_);
-  std::vector<float> values = initial_values(list, seed);
   float* from = values.data();
-  for (const Tensor& what : list) {
+  for (const Tensor& what : train::tensors(layers_)) {
     const std::vector<std::int64_t> shape(what.shape.begin(), what.shape.end());
     const auto format =
         shape.size() == 4 ? at::MemoryFormat::ChannelsLast : at::MemoryFormat::Contiguous;
@@ -107,108 +111,115 @@ at::Tensor CatalogModel::run(std::span<const Layer> layers, at::Tensor x) const 
   return x;
 }
 
-// ---- on the catalogue's data ----
+// ---- on a data set ----
 
 namespace {
 
 struct Batch {
   at::Tensor images;
-  at::Tensor labels;
+  at::Tensor targets;  // float32 [n]
 };
 
 // `indices` is an int64 tensor [n].
-Batch batch_of(const Images& images, const at::Tensor& indices) {
-  const Dataset& data = images.data();
+Batch batch_of(const Examples& samples, const at::Tensor& indices) {
   const std::int64_t count = indices.numel();
-  const Shape& shape = data.shape;
+  const Shape& shape = samples.shape;
   Batch batch{at::empty({count, shape.channels, shape.height, shape.width}, at::kFloat),
-              at::empty({count}, at::kLong)};
-  float* image = batch.images.mutable_data_ptr<float>();
-  auto* label = batch.labels.mutable_data_ptr<std::int64_t>();
+              at::empty({count}, at::kFloat)};
+  float* const images = batch.images.mutable_data_ptr<float>();
+  float* const targets = batch.targets.mutable_data_ptr<float>();
   const auto* index = indices.const_data_ptr<std::int64_t>();
-  for (std::int64_t i = 0; i < count; ++i) {
-    const auto sample = static_cast<std::uint64_t>(index[i]);
-    image = images.copy(sample, image);
-    label[i] = data.labels[sample];
-  }
+  for (std::int64_t i = 0; i < count; ++i)
+    targets[i] = samples.read(static_cast<std::uint64_t>(index[i]), images + i * shape.size());
   return batch;
 }
 
-core::EvaluationResult measure(const CatalogModel& model, const Images& test) {
-  const auto size = static_cast<std::int64_t>(test.data().size());
+at::Tensor mean_loss(const Examples& samples, const at::Tensor& outputs,
+                     const at::Tensor& targets) {
+  if (samples.is_regression()) return outputs.squeeze(1).sub(targets).square().mean();
+  return at::cross_entropy_loss(outputs, targets.to(at::kLong));
+}
+
+core::EvaluationResult measure(const CatalogModel& model, const Examples& test) {
+  ClassScores scores(static_cast<std::size_t>(test.outputs));
   double loss = 0;
-  std::int64_t right = 0;
-  for (const at::Tensor& indices : at::arange(size, at::kLong).split(kEvaluationBatch)) {
-    const Batch batch = batch_of(test, indices);
-    const at::Tensor logits = model.forward(batch.images);
-    loss += at::cross_entropy_loss(logits, batch.labels, {}, at::Reduction::Sum).item<double>();
-    right += logits.argmax(1).eq(batch.labels).sum().item<std::int64_t>();
+  const auto size = static_cast<std::int64_t>(test.size);
+  for (std::int64_t from = 0; from < size; from += kEvaluationBatch) {
+    const std::int64_t count = std::min(kEvaluationBatch, size - from);
+    const Batch batch = batch_of(test, at::arange(from, from + count, at::kLong));
+    const at::Tensor outputs = model.forward(batch.images);
+    loss += mean_loss(test, outputs, batch.targets).item<double>() * static_cast<double>(count);
+    const at::Tensor predicted = outputs.argmax(1);
+    for (std::int64_t i = 0; i < count && !test.is_regression(); ++i) {
+      scores.add(static_cast<std::size_t>(batch.targets.const_data_ptr<float>()[i]),
+                 static_cast<std::size_t>(predicted.const_data_ptr<std::int64_t>()[i]));
+    }
   }
-  return {.accuracy = static_cast<double>(right) / static_cast<double>(size),
-          .loss = loss / static_cast<double>(size)};
+  return evaluation_of(test, loss, scores);
 }
 
-Result<std::shared_ptr<const Images>> load_images(const Builtin& builtin, Split split) {
-  const auto source = find_data(builtin.data);
-  if (!source) return fail(source.error());
-  auto data = load(**source, builtin.path, split);
-  if (!data) return fail(data.error());
-  return std::make_shared<const Images>(std::make_shared<const Dataset>(std::move(*data)));
-}
-
-// Returns a task that trains or evaluates the model on these images.
-Result<Task> task_on(const Builtin& builtin, std::shared_ptr<const Images> images) {
-  const auto layers = layers_of(builtin.model, images->data().shape, images->data().classes);
+// Returns a task that trains or evaluates the model on these samples.
+Result<Task> task_on(std::string_view name, const Examples& samples, std::uint64_t seed) {
+  const auto layers = layers_of(name, samples.shape, samples.outputs);
   if (!layers) return fail(layers.error());
   return try_make([&]() -> Task {
-    const auto model = std::make_shared<CatalogModel>(*layers, builtin.seed);
+    const auto model = std::make_shared<CatalogModel>(*layers, seed);
     return {.tensors = model->tensors(),
             .set_training = [model](bool on) { model->set_training(on); },
-            .samples = images->data().size(),
+            .samples = samples.size,
             .loss =
-                [model, images](const at::Tensor& indices) {
-                  const Batch batch = batch_of(*images, indices);
-                  return at::cross_entropy_loss(model->forward(batch.images), batch.labels);
+                [model, samples](const at::Tensor& indices) {
+                  const Batch batch = batch_of(samples, indices);
+                  return mean_loss(samples, model->forward(batch.images), batch.targets);
                 },
-            .evaluate = [model, images] { return measure(*model, *images); }};
+            .evaluate = [model, samples] { return measure(*model, samples); }};
   });
-}
-
-Result<std::unique_ptr<core::GradientSource>> source_on(const Builtin& builtin,
-                                                        std::shared_ptr<const Images> images) {
-  auto task = task_on(builtin, std::move(images));
-  if (!task) return fail(task.error());
-  return make_source(std::move(*task));
-}
-
-Result<std::unique_ptr<core::Evaluation>> evaluation_on(const Builtin& builtin,
-                                                        std::shared_ptr<const Images> images) {
-  auto task = task_on(builtin, std::move(images));
-  if (!task) return fail(task.error());
-  return make_evaluation(std::move(*task));
 }
 
 }  // namespace
 
-Result<std::unique_ptr<core::GradientSource>> make_source(const Builtin& builtin) {
-  auto images = load_images(builtin, Split::Train);
-  if (!images) return fail(images.error());
-  return source_on(builtin, std::move(*images));
+Result<std::unique_ptr<core::GradientSource>> torch_source(std::string_view model,
+                                                           const Examples& train,
+                                                           std::uint64_t seed) {
+  auto task = task_on(model, train, seed);
+  if (!task) return fail(task.error());
+  return make_source(std::move(*task));
 }
 
-Result<std::unique_ptr<core::Evaluation>> make_evaluation(const Builtin& builtin) {
-  auto images = load_images(builtin, Split::Test);
-  if (!images) return fail(images.error());
-  return evaluation_on(builtin, std::move(*images));
+Result<std::unique_ptr<core::Evaluation>> torch_evaluation(std::string_view model,
+                                                           const Examples& test) {
+  auto task = task_on(model, test, 0);
+  if (!task) return fail(task.error());
+  return make_evaluation(std::move(*task));
 }
 
+Result<Predictor> torch_predictor(std::span<const Layer> layers,
+                                  std::span<const float> parameters) {
+  const auto model = std::make_shared<CatalogModel>(
+      std::vector(layers.begin(), layers.end()), std::vector(parameters.begin(), parameters.end()));
+  model->set_training(false);
+  return [model,
+          shape = layers.front().in](std::span<const float> inputs) -> Result<std::vector<float>> {
+    try {
+      const at::NoGradGuard no_grad;
+      const std::int64_t count = std::ssize(inputs) / shape.size();
+      const at::Tensor images = at::from_blob(const_cast<float*>(inputs.data()),
+                                              {count, shape.channels, shape.height, shape.width});
+      const at::Tensor outputs = model->forward(images).contiguous();
+      const float* const first = outputs.const_data_ptr<float>();
+      return std::vector(first, first + outputs.numel());
+    } catch (const c10::Error& error) {
+      return fail(Code::Refused, error.what_without_backtrace());
+    }
+  };
+}
+
+// Training and evaluation each get their own model, because they set different values and modes.
 Result<core::Sources> make_torch(std::string_view model, std::shared_ptr<const Dataset> train,
                                  std::shared_ptr<const Dataset> test, std::uint64_t seed) {
-  const Builtin builtin{.model = std::string(model), .seed = seed};
-  // Training and evaluation each get their own model, because they set different values and modes.
-  auto gradients = source_on(builtin, std::make_shared<const Images>(std::move(train)));
+  auto gradients = torch_source(model, examples_of(std::move(train)), seed);
   if (!gradients) return fail(gradients.error());
-  auto evaluation = evaluation_on(builtin, std::make_shared<const Images>(std::move(test)));
+  auto evaluation = torch_evaluation(model, examples_of(std::move(test)));
   if (!evaluation) return fail(evaluation.error());
   return core::Sources{std::move(*gradients), std::move(*evaluation)};
 }

@@ -20,7 +20,9 @@ namespace paceline::train {
 class CatalogModel {
  public:
   // The seed decides the initial values.
-  CatalogModel(std::vector<Layer> layers, std::uint64_t seed);
+  CatalogModel(const std::vector<Layer>& layers, std::uint64_t seed);
+  // `values` is the flat vector of the model's tensors.
+  CatalogModel(std::vector<Layer> layers, std::vector<float> values);
 
   std::vector<NamedTensor> tensors() const;
   // Whether batch norm normalises by the batch, and updates its running statistics.

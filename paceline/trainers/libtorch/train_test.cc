@@ -373,13 +373,14 @@ TEST(Builtin, PairsShareDataAndGiveTheSameBitsOnEveryThread) {
 }
 
 TEST(Builtin, MeasuresFashionMnistAndNamesWhatIsMissing) {
-  EXPECT_EQ(make_source(Builtin{.path = "/nowhere"}).error().code, Code::NotFound);
-  EXPECT_EQ(make_evaluation(Builtin{.data = "fashion"}).error().code, Code::InvalidArgument);
+  EXPECT_EQ(load_examples("fashion_mnist", "/nowhere", Split::Train).error().code, Code::NotFound);
+  EXPECT_EQ(load_examples("fashion", "", Split::Test).error().code, Code::InvalidArgument);
   const DataSource& source = *find_data("fashion_mnist").value();
   ASSERT_TRUE(std::filesystem::is_directory(source.default_path)) << source.fix;
-  const auto training = make_source(Builtin{}).value();
+  const Examples test = load_examples(source.name, "", Split::Test).value();
+  const auto training = torch_source("cnn", test, 1).value();
   std::vector<float> parameters = initial_of(*training);
-  const auto evaluation = make_evaluation(Builtin{}).value();
+  const auto evaluation = torch_evaluation("cnn", test).value();
   ASSERT_EQ(evaluation->parameter_count(), parameters.size());
   const auto before = evaluation->evaluate(parameters).value();
   EXPECT_NEAR(before.accuracy.value(), 0.1, 0.1);

@@ -1,173 +1,261 @@
+// Reads a CSV file whose format is unknown. Its first records show the separator, the decimal mark
+// and whether it has a header.
+
 #include <algorithm>
-#include <cstdint>
-#include <set>
-#include <string_view>
+#include <cmath>
+#include <map>
 #include <utility>
 
-#include <boost/token_functions.hpp>
-
 #include "paceline/base/text.h"
+#include "paceline/trainers/tabular/csv_records.h"
 #include "paceline/trainers/tabular/row_reader.h"
 
 namespace paceline::train {
 namespace {
 
-constexpr std::size_t kMaxRecordBytes = 16U << 20U;
-constexpr std::string_view kSeparators = ",;\t";
-constexpr char kEscape = '\0';  // No text file has this character.
+using Cells = std::vector<std::vector<std::string>>;  // [rows, columns]
 
-// RFC 4180 doubles a quote inside a quoted cell, where Boost.Tokenizer expects an escape character.
-// This converts one line, and returns whether a quote is open at its end. A quote in the middle of
-// a cell, as in `27" screen`, is an ordinary character.
-bool append_escaped(std::string& record, std::string_view line, bool is_open) {
-  for (std::size_t at = line.find('"'); at != line.npos; at = line.find('"')) {
-    record += line.substr(0, at);
-    const bool is_doubled = is_open && line.substr(at).starts_with("\"\"");
-    const std::size_t before = record.find_last_not_of(' ');
-    const bool begins_cell = before == record.npos || kSeparators.find(record[before]) != line.npos;
-    if (is_doubled || (!is_open && !begins_cell)) {
-      record += kEscape;
-    } else {
-      is_open = !is_open;
-    }
-    record += '"';
-    line.remove_prefix(at + (is_doubled ? 2 : 1));
+// The first bytes of a file, without a byte order mark.
+struct Head {
+  std::string text;
+  bool is_whole = false;  // The file has no more bytes.
+};
+
+Result<Head> read_head(ByteStream& bytes, const std::string& name) {
+  constexpr std::size_t kChunkBytes = 1U << 14U;
+  constexpr std::size_t kUsualBytes = 1U << 20U;
+  constexpr std::size_t kMaxBytes = 1U << 25U;
+  constexpr std::ptrdiff_t kMinLineEnds = 6;
+  constexpr std::string_view kByteOrderMark = "\xEF\xBB\xBF";
+  Head head;
+  std::string chunk(kChunkBytes, '\0');
+  std::ptrdiff_t line_ends = 0;
+  while (!head.is_whole &&
+         head.text.size() < (line_ends < kMinLineEnds ? kMaxBytes : kUsualBytes)) {
+    const auto count = bytes.read(chunk);
+    if (!count) return fail(count.error());
+    const std::string_view more(chunk.data(), *count);
+    line_ends += std::ranges::count_if(more, [](char c) { return c == '\n' || c == '\r'; });
+    head.text += more;
+    head.is_whole = more.empty();
   }
-  record += line;
-  return is_open;
+  if (auto ok = check_is_text(head.text, name); !ok) return fail(ok.error());
+  if (head.text.starts_with(kByteOrderMark)) head.text.erase(0, kByteOrderMark.size());
+  return head;
+}
+
+// Returns a stream of the head's bytes, and then of the rest, which may be empty.
+ByteStream stream_from(const Head& head, ByteStream rest) {
+  const auto read = [text = head.text, at = std::size_t{0},
+                     more = head.is_whole ? nullptr : rest.read](
+                        std::span<char> buffer) mutable -> Result<std::size_t> {
+    if (at == text.size() && more) return more(buffer);
+    const std::size_t count = text.copy(buffer.data(), buffer.size(), at);
+    at += count;
+    return count;
+  };
+  return {read, std::move(rest.progress)};
+}
+
+// The first rows of a file, as one separator divides them.
+struct Sample {
+  Cells rows = {{}};       // Only the rows with as many cells as the first one.
+  bool is_regular = true;  // No row was left out.
+
+  std::size_t width() const { return rows.front().size(); }
+};
+
+Sample sample_of(const Head& head, char separator) {
+  constexpr std::size_t kMaxRecords = 1000;
+  CsvRecords records(stream_from(head, {}), {}, separator);
+  std::vector<CsvRecord> found;
+  for (CsvRecord record; found.size() <= kMaxRecords && records.read(record).value_or(false);) {
+    if (!trim(record.text).empty()) found.push_back(record);
+  }
+  if (!head.is_whole && found.size() > 1) found.pop_back();  // It may be cut off.
+  Sample sample;
+  CsvSplitter splitter;
+  for (const CsvRecord& record : found) {
+    const auto& cells = splitter.split(record, separator);
+    if (&record == &found.front()) {
+      sample.rows = {{cells.begin(), cells.end()}};
+    } else if (cells.size() == sample.width()) {
+      sample.rows.emplace_back(cells.begin(), cells.end());
+    } else {
+      sample.is_regular = false;
+    }
+  }
+  return sample;
+}
+
+// A comma may also be a decimal mark, and a space a part of a text. So these two come last.
+char guess_separator(const Head& head) {
+  char widest = ',';
+  std::size_t max_width = 1;
+  for (const char separator : {'\t', ';', '|', ','}) {
+    const Sample sample = sample_of(head, separator);
+    if (sample.width() > 1 && sample.is_regular) return separator;
+    if (sample.width() > max_width) widest = separator;
+    max_width = std::max(max_width, sample.width());
+  }
+  if (max_width > 1) return widest;
+  const Sample sample = sample_of(head, ' ');
+  const auto is_number = [](const std::string& cell) { return parse_double(cell).has_value(); };
+  const bool has_numbers = std::ranges::any_of(sample.rows.back(), is_number);
+  return sample.width() > 1 && sample.is_regular && has_numbers ? ' ' : ',';
+}
+
+// "1,5" and "1,234.5" show the decimal mark, but "1,234" could mean two things. In a column that
+// also has integers such as "950", its mark separates thousands.
+char guess_decimal(const Cells& rows, char separator, const CsvHints& hints) {
+  std::ptrdiff_t for_comma = 0;  // The cells that need a comma, minus those that need a point.
+  std::optional<char> doubtful;
+  for (std::size_t column = 0; column < rows.front().size(); ++column) {
+    std::optional<char> mark;
+    bool has_integers = false;
+    for (const auto& row : rows) {
+      const auto with_point = parse_csv_number(row[column], '.');
+      const auto with_comma = parse_csv_number(row[column], ',');
+      for_comma += (with_comma ? 1 : 0) - (with_point ? 1 : 0);
+      if (!with_point || !with_comma || std::isnan(*with_point)) continue;
+      if (with_point == with_comma) has_integers = true;
+      if (with_point != with_comma) mark = row[column].find(',') == std::string::npos ? '.' : ',';
+    }
+    if (mark && has_integers) doubtful = *mark == ',' ? '.' : ',';
+    if (mark && !doubtful) doubtful = mark;
+  }
+  if (for_comma != 0) return for_comma > 0 ? ',' : '.';
+  if (hints.has_decimal_comma) return *hints.has_decimal_comma ? ',' : '.';
+  return separator == ';' ? doubtful.value_or('.') : '.';
+}
+
+// pandas calls the columns of an array 0, 1, 2 and so on, perhaps beside an index and a target.
+bool counts_columns(const std::vector<std::string>& first) {
+  std::size_t next = 0;
+  for (const std::string& cell : first) {
+    if (parse_double(cell) && cell != cat(next++)) return false;
+  }
+  return next >= 3;
+}
+
+// A text above a column of numbers is a name. A number there is a value, and so is a text that the
+// column repeats.
+bool guess_header(const Cells& rows, char decimal, const CsvHints& hints) {
+  const std::vector<std::string>& first = rows.front();
+  const auto is_number = [&](const std::string& cell) {
+    return parse_csv_number(cell, decimal).has_value();
+  };
+  for (const std::string& name : hints.names) {
+    if (!name.empty() && !is_number(name) && std::ranges::count(first, name) > 0) return true;
+  }
+  bool has_value = false;
+  for (std::size_t column = 0; column < first.size(); ++column) {
+    std::size_t numbers = 0;
+    bool is_repeated = false;
+    for (const auto& row : std::span(rows).subspan(1)) {
+      if (is_number(row[column])) ++numbers;
+      is_repeated = is_repeated || row[column] == first[column];
+    }
+    const std::string& cell = first[column];
+    const bool may_be_missing = cell.empty() || cell == "?" || cell == "NA";
+    if (is_number(cell) || (is_repeated && !cell.empty())) {
+      has_value = true;
+    } else if (!may_be_missing && 2 * numbers >= rows.size()) {
+      return true;
+    }
+  }
+  if (hints.has_header && counts_columns(first)) return true;
+  return !has_value && hints.has_header;
+}
+
+// As in pandas, the second column "x" is called "x.1".
+std::vector<std::string> distinct_names(const std::vector<std::string>& header) {
+  std::vector<std::string> names;
+  std::map<std::string, std::size_t> repeats;
+  for (const std::string& cell : header) {
+    const std::string given = as_utf8(cell);
+    std::string name = given;
+    while (!repeats.try_emplace(name, 0).second) name = cat(given, ".", ++repeats[given]);
+    names.push_back(std::move(name));
+  }
+  return names;
 }
 
 class CsvReader final : public RowReader {
  public:
-  CsvReader(std::unique_ptr<std::istream> in, std::string name)
-      : in_(std::move(in)), name_(std::move(name)) {}
+  // All members of the format are set.
+  CsvReader(CsvRecords records, const CsvFormat& format)
+      : records_(std::move(records)), format_(format) {}
 
-  Status read_header() {
-    const auto has_record = read_record();
-    if (!has_record) return fail(has_record.error());
-    if (!*has_record) return fail(Code::Corruption, "the file is empty", kNeedsHeader, name_);
-    if (!is_utf8(record_)) return bad("the header is not UTF-8", kNeedsText);
-    separator_ = std::ranges::max(kSeparators, {}, [&](char c) { return split_cells(c); });
-    if (split_cells(separator_) > kMaxColumns)
-      return bad(cat("the file has more than ", kMaxColumns, " columns"), "use fewer");
-    for (std::size_t i = 0; i < cells_.size(); ++i) columns_.push_back(text(i));
-    if (is_data_row()) return bad("expected the names of the columns, got numbers", kNeedsHeader);
-    std::set<std::string> seen;
-    for (const std::string& column : columns_) {
-      if (column.empty() || seen.insert(column).second) continue;
-      return bad(cat("two columns are called ", quoted_cell(column)), kNeedsHeader);
-    }
+  Status read_first_record() {
+    do {
+      const auto has_record = records_.read(record_);
+      if (!has_record) return fail(has_record.error());
+      if (!*has_record)
+        return fail(Code::Corruption, "the file is empty", "check the path", records_.name());
+    } while (trim(record_.text).empty());
+    const auto& cells = splitter_.split(record_, *format_.separator);
+    if (cells.empty() || cells.size() > kMaxColumns)
+      return fail(Code::Corruption, cat("expected 1 to ", kMaxColumns, " columns"),
+                  "check this line", place());
+    if (has_header()) columns_ = distinct_names({cells.begin(), cells.end()});
+    while (columns_.size() < cells.size()) columns_.push_back(cat(columns_.size()));
+    is_record_unread_ = !has_header();
     return {};
   }
 
   const std::vector<std::string>& columns() const override { return columns_; }
+  bool has_header() const override { return *format_.has_header; }
+  bool has_decimal_comma() const override { return format_.decimal == ','; }
 
+  // An empty line is a row only in a table of one column.
   Result<bool> next() override {
-    const std::uint64_t next_line = lines_ + 1;
-    const auto has_record = read_record();
-    if (!has_record || !*has_record) return has_record;
-    if (columns_.size() == 1 && first_line_ != next_line)
-      return bad("the line before is an empty cell", "fill it in, or delete it");
-    if (split_cells(separator_) == columns_.size()) return true;
-    return bad(cat("expected ", columns_.size(), " cells, as in the header, got ", cells_.size()),
-               "complete or delete this row, and quote each cell that contains the separator");
+    do {
+      if (const auto has_record = next_record(); !has_record || !*has_record) return has_record;
+    } while (columns_.size() > 1 && trim(record_.text).empty());
+    const std::size_t cells = splitter_.split(record_, *format_.separator).size();
+    if (cells == columns_.size()) return true;
+    return fail(Code::Corruption,
+                cat("expected ", columns_.size(), " cells, as in the first line, got ", cells),
+                "give each row all its cells, quote each cell that contains the separator, and "
+                "delete comment lines",
+                place());
   }
 
-  std::string text(std::size_t column) const override { return std::string(trim(cells_[column])); }
-
+  double progress() const override { return records_.progress(); }
+  std::string text(std::size_t column) const override { return as_utf8(splitter_.cells()[column]); }
   std::optional<double> number(std::size_t column) const override {
-    const std::string_view cell = trim(cells_[column]);
-    if (const auto value = parse_double(cell.substr(cell.starts_with('+') ? 1 : 0))) return value;
-    if (cell == "True" || cell == "true" || cell == "TRUE") return 1;
-    if (cell == "False" || cell == "false" || cell == "FALSE") return 0;
-    return std::nullopt;
+    return parse_csv_number(splitter_.cells()[column], *format_.decimal);
   }
-
-  std::string place() const override { return cat(name_, ":", first_line_); }
+  std::string place() const override { return cat(records_.name(), ":", record_.line); }
 
  private:
-  static constexpr const char* kNeedsHeader = "the first line must give each column its own name";
-  static constexpr const char* kNeedsText = "save the table as an uncompressed CSV file in UTF-8";
-
-  tl::unexpected<Error> bad(std::string what, std::string fix) const {
-    return fail(Code::Corruption, std::move(what), std::move(fix), place());
+  Result<bool> next_record() {
+    return std::exchange(is_record_unread_, false) ? true : records_.read(record_);
   }
 
-  // pandas calls the columns of an array 0, 1, 2 and so on.
-  bool is_data_row() const {
-    bool counts_up = true;
-    for (std::size_t i = 0; i < columns_.size(); ++i) {
-      if (!parse_double(columns_[i])) return false;
-      counts_up = counts_up && columns_[i] == cat(i);
-    }
-    return !counts_up;
-  }
-
-  // Returns nothing at the end of the file.
-  Result<std::optional<std::string_view>> read_line() {
-    constexpr std::string_view kByteOrderMark = "\xEF\xBB\xBF";
-    in_->getline(line_.get(), kMaxRecordBytes);
-    if (in_->bad())
-      return fail(Code::Refused, "the file cannot be read", "check its disk", place());
-    const auto count = static_cast<std::size_t>(in_->gcount());
-    if (count == 0) return std::nullopt;
-    std::string_view line(line_.get(), in_->good() ? count - 1 : count);
-    if (in_->fail() || line.find(kEscape) != line.npos)
-      return bad("expected a line of text", kNeedsText);
-    if (lines_++ == 0 && line.starts_with(kByteOrderMark))
-      line.remove_prefix(kByteOrderMark.size());
-    if (line.ends_with('\r')) line.remove_suffix(1);
-    return line;
-  }
-
-  // Skips empty lines. A quoted cell may have several lines.
-  Result<bool> read_record() {
-    record_.clear();
-    bool is_open = false;
-    while (record_.empty() || is_open) {
-      if (!is_open) first_line_ = lines_ + 1;
-      const auto line = read_line();
-      if (!line) return fail(line.error());
-      if (is_open && (!*line || record_.size() > kMaxRecordBytes))
-        return bad("a quote is not closed", "close it, or delete it");
-      if (!*line) return false;
-      if (is_open) record_ += '\n';
-      is_open = append_escaped(record_, **line, is_open);
-    }
-    return true;
-  }
-
-  // Returns the number of cells. The strings keep their memory from row to row.
-  std::size_t split_cells(char separator) {
-    boost::escaped_list_separator<char> read_cell(kEscape, separator, '"');
-    const char* at = record_.data();
-    const char* const end = at + record_.size();
-    std::size_t count = 0;
-    for (; count <= kMaxColumns; ++count) {
-      if (count == cells_.size()) cells_.emplace_back();
-      if (!read_cell(at, end, cells_[count])) break;
-    }
-    cells_.resize(count);
-    return count;
-  }
-
-  std::unique_ptr<std::istream> in_;
-  std::string name_;
-  // Untouched pages of this buffer need no memory.
-  std::unique_ptr<char[]> line_ = std::make_unique_for_overwrite<char[]>(kMaxRecordBytes);
-  std::uint64_t lines_ = 0;       // Lines read so far.
-  std::uint64_t first_line_ = 0;  // Line on which the current record begins, counted from 1.
-  char separator_ = ',';
-  std::string record_;
-  std::vector<std::string> cells_;
+  CsvRecords records_;
+  CsvFormat format_;
   std::vector<std::string> columns_;
+  CsvRecord record_;
+  bool is_record_unread_ = false;  // Without a header, the first record is the first row.
+  CsvSplitter splitter_;
 };
 
 }  // namespace
 
-Result<std::unique_ptr<RowReader>> read_csv(std::unique_ptr<std::istream> in, std::string name) {
-  auto reader = std::make_unique<CsvReader>(std::move(in), std::move(name));
-  if (auto ok = reader->read_header(); !ok) return fail(ok.error());
+Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
+                                            const CsvFormat& given, const CsvHints& hints) {
+  const auto head = read_head(bytes, name);
+  if (!head) return fail(head.error());
+  const char separator = given.separator ? *given.separator : guess_separator(*head);
+  const Cells rows = sample_of(*head, separator).rows;
+  const char decimal = given.decimal.value_or(guess_decimal(rows, separator, hints));
+  const CsvFormat format{given.has_header.value_or(guess_header(rows, decimal, hints)), separator,
+                         decimal};
+  auto reader = std::make_unique<CsvReader>(
+      CsvRecords(stream_from(*head, std::move(bytes)), std::move(name), separator), format);
+  if (auto ok = reader->read_first_record(); !ok) return fail(ok.error());
   return reader;
 }
 

@@ -1,25 +1,27 @@
+#include "paceline/trainers/tabular/npy.h"
+
 #include <algorithm>
-#include <cmath>
-#include <cstdint>
 #include <cstring>
-#include <string_view>
 #include <utility>
 
+#include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/trainers/tabular/row_reader.h"
+#include "paceline/os/file.h"
 
 namespace paceline::train {
 namespace {
 
+constexpr std::string_view kMagic = "\x93NUMPY";
+
 struct Dtype {
   std::string_view name;
   std::size_t bytes;
-  double (*decode)(const char*);
+  double (*decode)(const std::byte*);
 };
 
 template <typename T>
-constexpr Dtype dtype(std::string_view name) {
-  return {name, sizeof(T), [](const char* from) {
+constexpr Dtype dtype_of(std::string_view name) {
+  return {name, sizeof(T), [](const std::byte* from) {
             T value;
             std::memcpy(&value, from, sizeof value);
             return static_cast<double>(value);
@@ -27,30 +29,25 @@ constexpr Dtype dtype(std::string_view name) {
 }
 
 constexpr Dtype kDtypes[] = {
-    dtype<float>("<f4"),         dtype<double>("<f8"),       dtype<std::uint8_t>("|b1"),
-    dtype<std::int8_t>("|i1"),   dtype<std::int16_t>("<i2"), dtype<std::int32_t>("<i4"),
-    dtype<std::int64_t>("<i8"),  dtype<std::uint8_t>("|u1"), dtype<std::uint16_t>("<u2"),
-    dtype<std::uint32_t>("<u4"), dtype<std::uint64_t>("<u8")};
+    dtype_of<float>("<f4"),         dtype_of<double>("<f8"),       dtype_of<std::uint8_t>("|b1"),
+    dtype_of<std::int8_t>("|i1"),   dtype_of<std::int16_t>("<i2"), dtype_of<std::int32_t>("<i4"),
+    dtype_of<std::int64_t>("<i8"),  dtype_of<std::uint8_t>("|u1"), dtype_of<std::uint16_t>("<u2"),
+    dtype_of<std::uint32_t>("<u4"), dtype_of<std::uint64_t>("<u8")};
 
-struct ArrayLayout {
-  Dtype type;
-  bool is_column_major = false;
-  std::uint64_t rows = 0;
-  std::uint64_t columns = 1;
-};
-
-// Returns the header's dictionary, or an empty text if the file has none.
-std::string read_dictionary(std::istream& in) {
+// Removes the header from the file's bytes. Returns its dictionary without spaces, or an empty text
+// if the file has none.
+std::string take_dictionary(std::span<const std::byte>& bytes) {
   constexpr std::uint32_t kMaxBytes = 1U << 16U;
-  std::string magic(8, '\0');  // The last two bytes are the version.
+  const std::string_view text(reinterpret_cast<const char*>(bytes.data()), bytes.size());
+  if (text.size() < 12 || !text.starts_with(kMagic)) return {};
+  const std::size_t start = text[kMagic.size()] == 1 ? 10 : 12;  // By the format's version.
   std::uint32_t length = 0;
-  in.read(magic.data(), 8);
-  in.read(reinterpret_cast<char*>(&length), magic[6] == 1 ? 2 : 4);
-  if (!in || !magic.starts_with("\x93NUMPY") || length > kMaxBytes) return {};
-  std::string text(length, '\0');
-  if (!in.read(text.data(), length)) return {};
-  std::erase(text, ' ');
-  return text;
+  std::memcpy(&length, text.data() + 8, start - 8);
+  if (length > kMaxBytes || start + length > text.size()) return {};
+  bytes = bytes.subspan(start + length);
+  std::string dictionary(text.substr(start, length));
+  std::erase(dictionary, ' ');
+  return dictionary;
 }
 
 std::string_view text_between(std::string_view text, std::string_view open, char close) {
@@ -60,117 +57,138 @@ std::string_view text_between(std::string_view text, std::string_view open, char
   return text.substr(0, text.find(close));
 }
 
-// The dictionary looks like {'descr':'<f4','fortran_order':False,'shape':(569,30),}.
-Result<ArrayLayout> parse_layout(std::string_view dictionary) {
-  const auto has = [&](std::string_view entry) { return dictionary.find(entry) != entry.npos; };
-  const bool is_column_major = has("'fortran_order':True");
-  if (!is_column_major && !has("'fortran_order':False"))
-    return fail(Code::Corruption, "invalid .npy file", "write it with numpy.save()");
-  const std::string_view descr = text_between(dictionary, "'descr':'", '\'');
-  const Dtype* const type = std::ranges::find(kDtypes, descr, &Dtype::name);
-  if (type == std::end(kDtypes)) {
-    return fail(Code::Corruption, cat("unsupported dtype ", quoted_cell(std::string(descr))),
-                "save array.astype('float32'). Labels that are text need a CSV file");
+// Returns nothing for a scalar, for rows without values, and for huge rows.
+std::optional<std::vector<std::uint64_t>> parse_shape(std::string_view text) {
+  constexpr std::uint64_t kMaxRowValues = 1U << 24U;
+  std::vector<std::uint64_t> shape;
+  std::uint64_t row_values = 1;
+  for (const std::string_view part : split(text, ',')) {
+    if (part.empty()) continue;
+    const auto side = parse_uint(part);
+    if (!side) return std::nullopt;
+    if (!shape.empty()) {
+      if (*side == 0 || *side > kMaxRowValues / row_values) return std::nullopt;
+      row_values *= *side;
+    }
+    shape.push_back(*side);
   }
-  const std::string_view shape = text_between(dictionary, "'shape':(", ')');
-  const auto wrong_shape =
-      fail(Code::Corruption,
-           cat("expected the shape (rows, columns), got ", quoted_cell(cat("(", shape, ")"))),
-           cat("save array.reshape(rows, -1), with 1 to ", kMaxColumns, " columns"));
-  std::vector<std::string_view> sides = split(shape, ',');
-  std::erase(sides, "");
-  ArrayLayout layout{.type = *type, .is_column_major = is_column_major};
-  if (sides.empty() || !parse_uint(sides[0]) || (sides.size() > 2 && layout.is_column_major))
-    return wrong_shape;
-  layout.rows = *parse_uint(sides[0]);
-  for (const std::string_view text : std::span(sides).subspan(1)) {
-    const std::uint64_t side = parse_uint(text).value_or(0);
-    if (side == 0 || side > kMaxColumns / layout.columns) return wrong_shape;
-    layout.columns *= side;
-  }
-  return layout;
+  return shape.empty() ? std::nullopt : std::optional(shape);
 }
 
-// Reads blocks of rows. A block has the order of the file: pandas often gives column-major arrays.
 class NpyReader final : public RowReader {
  public:
-  NpyReader(std::unique_ptr<std::istream> in, std::string name, const ArrayLayout& layout,
-            std::streamoff start)
-      : in_(std::move(in)), name_(std::move(name)), layout_(layout), start_(start) {
-    for (std::uint64_t i = 0; i < layout.columns; ++i) columns_.push_back(cat(i));
+  explicit NpyReader(NpyArray array) : array_(std::move(array)) {
+    for (std::uint64_t i = 0; i < array_.columns(); ++i) columns_.push_back(cat(i));
   }
 
   const std::vector<std::string>& columns() const override { return columns_; }
+  bool has_header() const override { return false; }
 
   Result<bool> next() override {
-    if (next_row_ == layout_.rows) return false;
-    if (next_row_ == block_begin_ + block_rows_) read_block();
-    ++next_row_;
-    if (!*in_) return fail(Code::Refused, "the file cannot be read", "check its disk", place());
+    if (rows_read_ == array_.rows()) return false;
+    ++rows_read_;
     return true;
   }
 
-  std::string text(std::size_t column) const override {
-    const double value = *number(column);
-    const bool is_integer = value == std::trunc(value) && std::abs(value) < 0x1p64;
-    return is_integer ? fixed(value, 0) : to_text(value);
+  double progress() const override {
+    return static_cast<double>(rows_read_) / std::max(static_cast<double>(array_.rows()), 1.0);
   }
 
+  std::string text(std::size_t column) const override { return to_text(*number(column)); }
   std::optional<double> number(std::size_t column) const override {
-    const std::uint64_t row = next_row_ - 1 - block_begin_;
-    const std::uint64_t at =
-        layout_.is_column_major ? column * block_rows_ + row : row * layout_.columns + column;
-    return layout_.type.decode(block_.data() + at * layout_.type.bytes);
+    return array_.value(rows_read_ - 1, column);
   }
-
-  std::string place() const override { return cat(name_, "[", next_row_ - 1, "]"); }
+  std::string place() const override { return cat(array_.name(), "[", rows_read_ - 1, "]"); }
 
  private:
-  void read_block() {
-    constexpr std::uint64_t kBlockValues = 2 * kMaxColumns;
-    block_begin_ = next_row_;
-    block_rows_ = std::min(kBlockValues / layout_.columns, layout_.rows - next_row_);
-    block_.resize(block_rows_ * layout_.columns * layout_.type.bytes);
-    if (!layout_.is_column_major)
-      return read_values(block_begin_ * layout_.columns, block_rows_ * layout_.columns, 0);
-    for (std::uint64_t column = 0; column < layout_.columns; ++column)
-      read_values(column * layout_.rows + block_begin_, block_rows_, column * block_rows_);
-  }
-
-  // All arguments count values.
-  void read_values(std::uint64_t from, std::uint64_t count, std::uint64_t to) {
-    const std::size_t bytes = layout_.type.bytes;
-    in_->seekg(start_ + static_cast<std::streamoff>(from * bytes));
-    in_->read(block_.data() + to * bytes, static_cast<std::streamsize>(count * bytes));
-  }
-
-  std::unique_ptr<std::istream> in_;
-  std::string name_;
-  ArrayLayout layout_;
-  std::streamoff start_;  // Offset of the first value in the file.
+  NpyArray array_;
   std::vector<std::string> columns_;
-  std::uint64_t next_row_ = 0;
-  std::uint64_t block_begin_ = 0;
-  std::uint64_t block_rows_ = 0;
-  std::vector<char> block_;
+  std::uint64_t rows_read_ = 0;
 };
 
 }  // namespace
 
-Result<std::unique_ptr<RowReader>> read_npy(std::unique_ptr<std::istream> in, std::string name) {
-  const auto layout = parse_layout(read_dictionary(*in));
-  if (!layout) return fail_at(layout.error(), name);
-  const std::streamoff start = in->tellg();
-  const std::streamoff end = in->seekg(0, std::ios::end).tellg();
-  const auto bytes = static_cast<std::uint64_t>(end - start);
-  const std::uint64_t row_bytes = layout->columns * layout->type.bytes;
-  if (bytes % row_bytes != 0 || bytes / row_bytes != layout->rows) {
-    return fail(
-        Code::Corruption,
-        cat("expected ", layout->rows, " rows of ", row_bytes, " bytes, got ", bytes, " bytes"),
-        "copy or save the file again", name);
+Result<NpyArray> NpyArray::open(const std::string& path) {
+  return os::map_file(path).and_then([&](Payload file) { return parse(std::move(file), path); });
+}
+
+// The dictionary looks like {'descr':'<f4','fortran_order':False,'shape':(569,30),}.
+Result<NpyArray> NpyArray::parse(Payload file, std::string name) {
+  const auto invalid = [&](std::string what, std::string fix) {
+    return fail(Code::Corruption, std::move(what), std::move(fix), name);
+  };
+  NpyArray array;
+  array.values_ = file->bytes();
+  const std::string dictionary = take_dictionary(array.values_);
+  const auto has = [&](std::string_view entry) { return dictionary.find(entry) != name.npos; };
+  array.is_column_major_ = has("'fortran_order':True");
+  if (!array.is_column_major_ && !has("'fortran_order':False"))
+    return invalid("invalid .npy file", "write it with numpy.save()");
+
+  const std::string_view descr = text_between(dictionary, "'descr':'", '\'');
+  const Dtype* const type = std::ranges::find(kDtypes, descr, &Dtype::name);
+  if (type == std::end(kDtypes)) {
+    return invalid(cat("unsupported dtype ", quoted_cell(descr)),
+                   "save array.astype('float32'). Labels that are text need a CSV file");
   }
-  return std::make_unique<NpyReader>(std::move(in), std::move(name), *layout, start);
+  array.dtype_ = type->name;
+  array.value_bytes_ = type->bytes;
+  array.decode_ = type->decode;
+
+  const std::string_view sides = text_between(dictionary, "'shape':(", ')');
+  const auto shape = parse_shape(sides);
+  if (!shape) {
+    return invalid(
+        cat("expected the shape (rows, columns), got ", quoted_cell(cat("(", sides, ")"))),
+        "save array.reshape(rows, -1)");
+  }
+  if (shape->size() > 2 && array.is_column_major_) {
+    return invalid("the array has more than two dimensions in Fortran order",
+                   "save numpy.ascontiguousarray(array)");
+  }
+  array.shape_ = *shape;
+  for (const std::uint64_t side : std::span(*shape).subspan(1)) array.columns_ *= side;
+  const std::uint64_t row_bytes = array.columns_ * type->bytes;
+  if (const std::size_t bytes = array.values_.size();
+      bytes % row_bytes != 0 || bytes / row_bytes != array.rows()) {
+    return invalid(
+        cat("expected ", array.rows(), " rows of ", row_bytes, " bytes, got ", bytes, " bytes"),
+        "copy or save the file again");
+  }
+  array.file_ = std::move(file);
+  array.name_ = std::move(name);
+  return array;
+}
+
+double NpyArray::value(std::uint64_t row, std::uint64_t column) const {
+  const std::uint64_t at = is_column_major_ ? column * rows() + row : row * columns_ + column;
+  return decode_(values_.data() + at * value_bytes_);
+}
+
+std::span<const std::byte> NpyArray::row(std::uint64_t row) const {
+  PACELINE_CHECK(row < rows() && !is_column_major_, "the row is a part of the file");
+  return values_.subspan(row * columns_ * value_bytes_, columns_ * value_bytes_);
+}
+
+std::string shape_text(std::span<const std::uint64_t> shape) {
+  std::vector<std::string> sides;
+  for (const std::uint64_t side : shape) sides.push_back(cat(side));
+  return cat("(", join(sides), shape.size() == 1 ? ",)" : ")");
+}
+
+std::string npy_header(std::string_view dtype, std::span<const std::uint64_t> shape) {
+  constexpr char kDictionaryBytes = 118;  // The values then begin at byte 128.
+  std::string dictionary =
+      cat("{'descr': '", dtype, "', 'fortran_order': False, 'shape': ", shape_text(shape), ", }");
+  PACELINE_CHECK(dictionary.size() < kDictionaryBytes, "the shape fits into the header");
+  dictionary.resize(kDictionaryBytes - 1, ' ');
+  return cat(kMagic, '\1', '\0', kDictionaryBytes, '\0', dictionary, '\n');
+}
+
+Result<std::unique_ptr<RowReader>> read_npy(NpyArray array) {
+  if (array.columns() <= kMaxColumns) return std::make_unique<NpyReader>(std::move(array));
+  return fail(Code::Corruption, cat("the array has more than ", kMaxColumns, " columns"),
+              "use fewer", array.name());
 }
 
 }  // namespace paceline::train

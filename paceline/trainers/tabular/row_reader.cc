@@ -2,43 +2,93 @@
 
 #include <algorithm>
 #include <filesystem>
-#include <fstream>
 #include <utility>
 
 #include <nlohmann/json.hpp>
+#include <zlib.h>
 
 #include "paceline/base/text.h"
+#include "paceline/trainers/tabular/npy.h"
 
 namespace paceline::train {
+namespace {
 
-Result<std::unique_ptr<RowReader>> open_rows(const std::string& path) {
+// zlib passes a file through if it is not compressed.
+Result<ByteStream> open_bytes(const std::string& path) {
   constexpr const char* kFix = "give the path of a CSV or .npy file";
   std::error_code error;
   if (std::filesystem::is_directory(path, error))
     return fail(Code::NotFound, "this is a folder", kFix, path);
-  auto in = std::make_unique<std::ifstream>(path, std::ios::binary);
-  if (!*in && std::filesystem::exists(path, error))
-    return fail(Code::Refused, "the file cannot be read", "check its permissions", path);
-  if (!*in) return fail(Code::NotFound, "there is no such file", kFix, path);
-  return path.ends_with(".npy") ? read_npy(std::move(in), path) : read_csv(std::move(in), path);
+  if (!std::filesystem::exists(path, error) && !error)
+    return fail(Code::NotFound, "there is no such file", kFix, path);
+  const std::shared_ptr<gzFile_s> file(gzopen(path.c_str(), "rbe"), gzclose);
+  if (!file) return fail(Code::Refused, "the file cannot be read", "check its permissions", path);
+  const auto read = [file, path](std::span<char> buffer) -> Result<std::size_t> {
+    const int count = gzread(file.get(), buffer.data(), static_cast<unsigned>(buffer.size()));
+    int status = Z_OK;
+    gzerror(file.get(), &status);
+    if (status == Z_OK && count >= 0) return static_cast<std::size_t>(count);
+    if (status == Z_ERRNO)
+      return fail(Code::Refused, "the file cannot be read", "check its disk", path);
+    return fail(Code::Corruption, "the gzip file is damaged or cut off", "copy it again", path);
+  };
+  const auto size = static_cast<double>(std::filesystem::file_size(path, error));
+  const auto progress = [file, size] {
+    return std::clamp(static_cast<double>(gzoffset(file.get())) / std::max(size, 1.0), 0.0, 1.0);
+  };
+  return ByteStream{read, progress};
 }
 
-std::string quoted_cell(std::string text) {
-  constexpr std::size_t kMaxShown = 40;
-  if (text.size() > kMaxShown) text = text.substr(0, kMaxShown) + "...";
-  const bool is_text = is_utf8(text);
-  const auto is_unprintable = [&](unsigned char c) { return c < 0x20 || (c >= 0x7f && !is_text); };
-  std::ranges::replace_if(text, is_unprintable, '?');
-  return cat("'", text, "'");
-}
-
-bool is_utf8(const std::string& text) {
+bool is_utf8(std::string_view text) {
+  using Json = nlohmann::ordered_json;
+  if (std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; })) return true;
   try {
-    (void)nlohmann::ordered_json(text).dump();
+    (void)Json(text).dump();
     return true;
-  } catch (const nlohmann::ordered_json::type_error&) {
+  } catch (const Json::type_error&) {
     return false;
   }
+}
+
+}  // namespace
+
+Result<std::unique_ptr<RowReader>> open_rows(const std::string& path, const CsvFormat& format,
+                                             const CsvHints& hints) {
+  if (path.ends_with(".npy")) return NpyArray::open(path).and_then(read_npy);
+  return open_bytes(path).and_then(
+      [&](ByteStream bytes) { return read_csv(std::move(bytes), path, format, hints); });
+}
+
+std::string as_utf8(std::string_view text) {
+  if (is_utf8(text)) return std::string(text);
+  std::string converted;
+  for (const char c : text) {
+    const auto byte = static_cast<unsigned char>(c);
+    if (byte >= 0x80) converted += static_cast<char>(0xC0 | byte >> 6);
+    converted += byte >= 0x80 ? static_cast<char>(0x80 | (byte & 0x3F)) : c;
+  }
+  return converted;
+}
+
+std::string quoted_cell(std::string_view text) {
+  constexpr std::size_t kMaxShown = 40;
+  std::string shown = as_utf8(text);
+  if (shown.size() > kMaxShown) {
+    std::size_t end = kMaxShown;
+    while ((shown[end] & 0xC0) == 0x80) --end;  // This byte continues a character.
+    shown = shown.substr(0, end) + "...";
+  }
+  std::ranges::replace_if(
+      shown, [](unsigned char c) { return c < 0x20; }, '?');
+  return cat("'", shown, "'");
+}
+
+std::string quoted_names(std::span<const std::string> names, std::size_t max_named) {
+  std::vector<std::string> quoted;
+  for (const std::string& name : names.first(std::min(names.size(), max_named)))
+    quoted.push_back(quoted_cell(name));
+  const std::size_t more = names.size() - quoted.size();
+  return more == 0 ? join(quoted) : cat(join(quoted), " and ", more, " more");
 }
 
 }  // namespace paceline::train

@@ -1,10 +1,12 @@
 #pragma once
 
 #include <cstddef>
-#include <istream>
+#include <functional>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "paceline/base/result.h"
@@ -19,31 +21,57 @@ class RowReader {
  public:
   virtual ~RowReader() = default;
 
-  // Names of the columns. An array's columns are called "0", "1" and so on.
+  // Distinct names in UTF-8. Without a header, the columns are called "0", "1" and so on.
   virtual const std::vector<std::string>& columns() const = 0;
+  virtual bool has_header() const = 0;
+  virtual bool has_decimal_comma() const { return false; }
   // Advances to the next row. Returns false at the end of the file.
   virtual Result<bool> next() = 0;
+  // Share of the file that has been read, from 0 to 1.
+  virtual double progress() const = 0;
 
   // The remaining functions describe the current row.
-  virtual std::string text(std::size_t column) const = 0;
+  virtual std::string text(std::size_t column) const = 0;  // UTF-8, without surrounding spaces.
   // Returns nothing for a text. A number may be infinite or NaN.
   virtual std::optional<double> number(std::size_t column) const = 0;
   virtual std::string place() const = 0;  // "table.csv:12" or "table.npy[11]"
 };
 
-// Reads UTF-8 text as in RFC 4180. The first line names the columns, and shows whether commas,
-// semicolons or tabs separate them. Errors call the file `name`.
-Result<std::unique_ptr<RowReader>> read_csv(std::unique_ptr<std::istream> in, std::string name);
+// The reader guesses each unset member from the file's first lines.
+struct CsvFormat {
+  std::optional<bool> has_header = {};
+  std::optional<char> separator = {};  // A space stands for any run of spaces and tabs.
+  std::optional<char> decimal = {};    // A point or a comma.
+  bool operator==(const CsvFormat&) const = default;
+};
 
-// Reads a little-endian array of floats, integers or booleans, as numpy.save() writes it (NEP 1).
-// The first dimension counts the rows, and the others are flattened.
-Result<std::unique_ptr<RowReader>> read_npy(std::unique_ptr<std::istream> in, std::string name);
+// What the caller knows, for a file that could be read in two ways.
+struct CsvHints {
+  std::vector<std::string> names = {};  // A first line with one of these texts is a header.
+  // These two are the guesses if nothing in the file decides.
+  bool has_header = true;
+  std::optional<bool> has_decimal_comma = {};
+};
 
-// Opens a .npy file, or any other file as CSV.
-Result<std::unique_ptr<RowReader>> open_rows(const std::string& path);
+struct ByteStream {
+  // Fills the start of the buffer, and returns the number of bytes. 0 is the end.
+  std::function<Result<std::size_t>(std::span<char> buffer)> read;
+  std::function<double()> progress = [] { return 0.0; };
+};
 
-// Quotes a cell for an error message. It cuts a long text, and replaces control characters.
-std::string quoted_cell(std::string text);
-bool is_utf8(const std::string& text);
+// Reads text as in RFC 4180, in UTF-8 or Latin-1, with any line ends. Errors call the file `name`.
+Result<std::unique_ptr<RowReader>> read_csv(ByteStream bytes, std::string name,
+                                            const CsvFormat& format, const CsvHints& hints);
+
+// Opens a .npy file, or any other file as CSV, which may be compressed with gzip.
+Result<std::unique_ptr<RowReader>> open_rows(const std::string& path, const CsvFormat& format = {},
+                                             const CsvHints& hints = {});
+
+// Returns the text itself if it is UTF-8. Any other text is taken for Latin-1.
+std::string as_utf8(std::string_view text);
+// Quotes a cell for a message. It cuts a long text, and replaces control characters.
+std::string quoted_cell(std::string_view text);
+// Returns "'a', 'b', 'c' and 7 more".
+std::string quoted_names(std::span<const std::string> names, std::size_t max_named);
 
 }  // namespace paceline::train

@@ -2,9 +2,13 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
+
+#include <nlohmann/json_fwd.hpp>
 
 #include "paceline/base/result.h"
 #include "paceline/trainers/catalog/catalog.h"
@@ -12,42 +16,72 @@
 
 namespace paceline::train {
 
-// A column with the mean and the standard deviation of its training rows.
+inline constexpr std::size_t kMaxClasses = 10'000;
+
+// A column is numeric or categorical. All statistics are those of the training rows.
 struct Column {
   std::string name;
   std::size_t index = 0;  // Position in the training file.
-  double mean = 0;
-  double scale = 1;  // 1 for a constant column.
 
-  float standardized(float value) const { return static_cast<float>((value - mean) / scale); }
+  // A number is clipped to [low, high], and standardized. A missing one gets the mean.
+  double mean = 0;
+  double scale = 1;
+  double low = -1e100;
+  double high = 1e100;
+  bool marks_missing = false;  // A second input is 1 for a missing number, and 0 otherwise.
+
+  // Each category has one input (one-hot encoding). All are 0 for a rare or unseen value.
+  std::vector<std::string> categories = {};
+
+  bool is_categorical() const { return !categories.empty(); }
+  std::size_t inputs() const {
+    return is_categorical() ? categories.size() : marks_missing ? 2 : 1;
+  }
+  float standardized(double value) const;
   double restored(float value) const { return value * scale + mean; }
+  bool operator==(const Column&) const = default;
 };
 
-// A schema says how a table's rows become a model's inputs, and what the outputs mean. Each
-// checkpoint has it as JSON in the metadata `inputs`, so a prediction needs no training data.
+// The model gets (pixel - mean) / scale of each channel.
+struct ImageInputs {
+  Shape shape;
+  bool is_uint8 = true;  // Pixels run from 0 to 255. Otherwise they have the unit of their array.
+  std::vector<double> mean = {};   // [channels]
+  std::vector<double> scale = {};  // [channels]
+  bool operator==(const ImageInputs&) const = default;
+};
+
+// A schema says how a sample becomes a model's inputs, and what the outputs mean. Each checkpoint
+// has it as JSON in the metadata `inputs`, so a prediction needs no training data.
 struct Schema {
-  std::string checksum;     // Hash of all values. It lets the run refuse a worker with other data.
-  std::size_t columns = 0;  // Number of columns in the training file.
-  std::vector<Column> features;
-  Column target;                    // Standardized only in a regression.
-  std::vector<std::string> labels;  // [classes] Empty for a regression.
+  std::vector<Column> features;      // Empty for images.
+  std::optional<ImageInputs> image;  // Empty for a table.
+  Column target;                     // Standardized only in a regression.
+  std::vector<std::string> labels;   // [classes] Sorted. Empty for a regression.
+
+  // The remaining members describe the training file, and help to read further files.
+  std::size_t columns = 0;
+  bool has_header = false;
+  bool has_decimal_comma = false;
+  CsvFormat format;                  // As far as the user has set it.
+  std::vector<std::string> missing;  // Texts that mark a missing value.
 
   bool is_regression() const { return labels.empty(); }
-  Shape input_shape() const { return {1, 1, std::ssize(features)}; }
+  Shape input_shape() const;
   std::int64_t outputs() const { return is_regression() ? 1 : std::ssize(labels); }
+  bool operator==(const Schema&) const = default;
 };
 
-std::string to_json_text(const Schema& schema);
-// Returns Code::Corruption for any text that is not a schema.
+nlohmann::ordered_json to_json(const Schema& schema);
+// Both return Code::Corruption for anything that is not a usable schema.
+Result<Schema> schema_from_json(const nlohmann::ordered_json& json);
 Result<Schema> parse_schema(std::string_view text);
 
-// Returns the index of a column. The error names the nearest column of the file at `path`.
-Result<std::size_t> find_column(const RowReader& rows, const std::string& name,
-                                const std::string& path);
-// Returns the error for a cell of the current row.
-tl::unexpected<Error> bad_cell(const RowReader& rows, std::size_t column, std::string_view expected,
-                               std::string_view fix);
-// Returns a cell of the current row. It must be finite as a float32, or the error has `fix`.
-Result<float> read_number(const RowReader& rows, std::size_t column, std::string_view fix);
+// Returns the error for a label that a trained model does not have.
+tl::unexpected<Error> unknown_class(std::string_view label, const Schema& schema,
+                                    std::string where);
+
+// Sorts labels by their values if all are numbers, and by their bytes otherwise.
+void sort_labels(std::vector<std::string>& labels);
 
 }  // namespace paceline::train

@@ -13,11 +13,10 @@ from pathlib import Path
 
 @dataclasses.dataclass(frozen=True)
 class Training:
-    """A C++ model's command line and settings, from paceline/cli/cmd_run_on.cc. Each path may be empty."""
+    """A C++ model's command line and settings, from paceline/cli/cmd_run_on.cc. `config` and `report` may be empty."""
 
     config: str
-    data: str
-    target_file: str
+    paths: dict[str, str]  # The path of each option that names data, such as "--data".
     program: list[str]  # The user's worker program and its arguments. Empty for a built-in model.
     workers: int
     servers: int
@@ -27,7 +26,7 @@ class Training:
 
     def inputs(self) -> list[str]:
         """Returns the files and folders that each machine needs, as portable paths."""
-        return [portable(path) for path in [self.data, self.target_file, *self.program[:1]] if path]
+        return [portable(path) for path in [*self.paths.values(), *self.program[:1]]]
 
     def words(self, locate: Callable[[str], str] = str) -> list[str]:
         """Returns the last words of `paceline train` or `join` on a machine.
@@ -35,10 +34,7 @@ class Training:
         `locate` gives that machine's path of an input.
         """
         words = [f"--set=cluster.servers={self.servers}"]  # A machine that joins must allow a large number.
-        if self.data:
-            words.append(f"--data={locate(portable(self.data))}")
-        if self.target_file:
-            words.append(f"--target={locate(portable(self.target_file))}")
+        words += [f"{option}={locate(portable(path))}" for option, path in self.paths.items()]
         if self.program:
             words += ["--", os.path.join(".", locate(portable(self.program[0]))), *self.program[1:]]
         return words

@@ -1,0 +1,227 @@
+#include "paceline/launch/own_data.h"
+
+#include <algorithm>
+#include <filesystem>
+#include <map>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/text.h"
+#include "paceline/launch/console/progress_bar.h"
+#include "paceline/launch/initial_model.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/images/image.h"
+#include "paceline/trainers/tabular/cells.h"
+
+namespace paceline::launch {
+namespace {
+
+bool may_have_images(const std::string& folder) {
+  const auto entries = store::list_folder(folder).value_or(std::vector<std::filesystem::path>{});
+  std::error_code error;
+  return std::ranges::any_of(entries, [&](const std::filesystem::path& entry) {
+    return is_directory(entry, error) || train::has_image_extension(entry.string());
+  });
+}
+
+// A run with --init-from keeps the layers and the schema of the earlier model. The schema becomes a
+// part of the spec, so that further hosts and a resume need no access to that model.
+Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
+  constexpr std::size_t kMaxSchemaBytes = 600'000;  // A spec has at most a megabyte.
+  const auto model = read_initial_model(given);
+  if (!model) return fail(model.error());
+  if (!*model) return {};
+  const auto schema = train::parse_schema((*model)->inputs);
+  if (!schema) {
+    return fail(Code::InvalidArgument, "that run has not trained on a table or on own images",
+                "name another run", "--init-from");
+  }
+  const auto name = train::model_with((*model)->tensors, schema->input_shape(), schema->outputs());
+  if (!name) return fail_at(name.error(), (*model)->file);
+  given.data.schema = train::to_json(*schema).dump();
+  if (given.data.schema.size() > kMaxSchemaBytes) {
+    return fail(Code::InvalidArgument, "that model has too many columns and categories",
+                "train a new model", "--init-from");
+  }
+  given.model.name = *name;
+  return std::vector<store::Override>{{"model.name", *name}, {"data.schema", given.data.schema}};
+}
+
+// An option that has no effect would mislead the user.
+Status check_options_apply(const store::RunSpec& given, const train::Manifest& manifest) {
+  const store::RunSpec::Data& data = given.data;
+  const train::Schema& schema = manifest.schema;
+  std::vector<std::string> unused = own_data_keys(data);
+  const auto keep_only = [&](const std::vector<std::string>& keys) {
+    std::erase_if(unused, [&](auto& key) { return std::ranges::count(keys, key) == 0; });
+  };
+  std::string reason;
+  if (train::is_prepared(data.path)) {
+    reason = "this data is prepared already";
+    if (data.target == schema.target.name) std::erase(unused, "data.target");
+    if (train::parse_schema(data.schema) == schema) std::erase(unused, "data.schema");
+  } else if (!data.schema.empty()) {
+    reason = "the model of --init-from has its schema already";
+    keep_only({"data.ignore", "data.numeric", "data.categorical", "data.task", "data.missing",
+               "data.max_categories", "data.image_size"});
+  } else if (schema.image) {
+    reason = "the data is a set of images";
+    keep_only({"data.ignore", "data.numeric", "data.categorical", "data.max_categories",
+               "data.header", "data.separator", "data.decimal"});
+  } else {
+    reason = "the data is a table";
+    keep_only({"data.image_size"});
+  }
+  if (unused.empty()) return {};
+  return fail(Code::InvalidArgument, cat(reason, ", so ", join(unused), " would have no effect"),
+              "leave that out", data.path);
+}
+
+std::vector<store::Override> training_defaults(store::RunSpec spec, const store::KeySet& keys,
+                                               const train::Manifest& manifest) {
+  constexpr std::uint64_t kEvaluations = 40;
+  constexpr std::uint64_t kPatience = 12;
+  const bool has_images = manifest.schema.image.has_value();
+  const std::uint64_t rows = manifest.train.rows;
+  // An image costs a hundred times as much as a row.
+  const std::uint64_t usual_samples = has_images ? 300'000 : 2'000'000;
+  if (!spec.train.samples && !spec.train.epochs)
+    spec.train.samples = std::clamp(usual_samples, 5 * rows, 40 * rows);
+  store::complete(spec, rows);
+  // A push costs more than the gradient of a few rows, so a large table gets larger batches.
+  const auto batch_size = std::clamp<std::uint64_t>(rows / 100, 8, has_images ? 32 : 256);
+  const bool can_stop_early = spec.train.evaluate && manifest.validation.rows > 0;
+  std::vector<store::Override> defaults{
+      {"train.samples", cat(*spec.train.samples)},
+      {"train.batch_size", cat(batch_size)},
+      {"train.eval_every_samples", cat(std::min(*spec.train.samples / kEvaluations, rows))},
+      {"train.patience", cat(can_stop_early ? kPatience : 0)},
+      {"optimizer.name", "adamw"},
+      {"optimizer.lr", has_images ? "0.001" : "0.003"},
+      {"optimizer.schedule.name", "cosine"},
+      {"optimizer.schedule.warmup", "0.05"},
+      {"cluster.servers", "1"}};
+  if (has_images && spec.data.schema.empty()) defaults.push_back({"model.name", "alexnet_small"});
+  if (manifest.validation.rows == 0) defaults.push_back({"train.evaluate", "false"});
+  // A learning rate that the user has chosen stays as it is.
+  if (!keys.contains("optimizer.lr")) defaults.push_back({"optimizer.lr_scale", "sqrt_workers"});
+  // A small table overfits, so it needs more weight decay. The same value
+  // would be far too large for an optimizer that adds the decay to the gradient.
+  if (!keys.contains("optimizer.name") || spec.optimizer.config.name == "adamw") {
+    const double decay = std::min(2.0, 600 / static_cast<double>(rows));
+    defaults.push_back({"optimizer.weight_decay", significant(decay, 2)});
+  }
+  return defaults;
+}
+
+// The columns that have the same note.
+struct NoteGroup {
+  std::vector<std::string> columns;
+  const train::ColumnNote* note = nullptr;
+};
+
+std::vector<NoteGroup> group_notes(std::span<const train::ColumnNote> notes) {
+  std::vector<NoteGroup> groups;
+  std::map<std::string, std::size_t> position_of;
+  for (const train::ColumnNote& note : notes) {
+    const auto [entry, is_new] = position_of.emplace(note.text, groups.size());
+    if (is_new) groups.push_back({.note = &note});
+    groups[entry->second].columns.push_back(note.column.empty() ? "(no name)" : note.column);
+  }
+  std::ranges::stable_partition(groups, [](auto& group) { return group.note->is_warning; });
+  return groups;
+}
+
+// Names as many columns as fit into the width, and at least one.
+std::string column_list(std::span<const std::string> columns, std::size_t width) {
+  constexpr std::size_t kMaxName = 200;
+  std::string list = columns[0].size() > kMaxName ? train::quoted_cell(columns[0]) : columns[0];
+  std::size_t named = 1;
+  for (; named < columns.size() && list.size() + 2 + columns[named].size() <= width; ++named)
+    list += cat(", ", columns[named]);
+  return named == columns.size() ? list : cat(list, " and ", columns.size() - named, " more");
+}
+
+}  // namespace
+
+std::vector<std::string> own_data_keys(const store::RunSpec::Data& data) {
+  const store::RunSpec::Data common{
+      .name = data.name, .path = data.path, .prepared = data.prepared};
+  const std::vector<store::KeyDoc> usual = store::config_keys({.data = common});
+  std::vector<std::string> keys;
+  auto other = usual.begin();
+  for (const store::KeyDoc& key : store::config_keys({.data = data})) {
+    if (key.value != other++->value) keys.push_back(key.key);
+  }
+  return keys;
+}
+
+// A folder without images or subfolders holds the files of the default built-in data set.
+bool names_own_data(const store::RunSpec& given, const store::KeySet& keys) {
+  if (keys.contains("data.name")) return !given.data.is_builtin();
+  const std::string& path = given.data.path;
+  if (!own_data_keys(given.data).empty() || train::is_prepared(path)) return true;
+  if (path.empty() || train::check_files(given.data.name, path)) return false;
+  std::error_code error;
+  return std::filesystem::path(path).has_extension() ||
+         std::filesystem::is_regular_file(path, error) || may_have_images(path);
+}
+
+Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys) {
+  auto defaults = inherit_model(given);
+  if (!defaults) return fail(defaults.error());
+  if (!keys.contains("data.name")) {
+    given.data.name = train::kind_of_files(given.data.path, !given.model.is_dense());
+    defaults->push_back({"data.name", given.data.name});
+  }
+  const auto prepared = prepare_with_progress(given);
+  if (!prepared) return fail(prepared.error());
+  // A resumed run has the options of its first start, which may have read the original files.
+  if (given.run.resume.empty()) {
+    if (auto ok = check_options_apply(given, prepared->manifest); !ok) return fail(ok.error());
+  }
+  std::ranges::copy(training_defaults(given, keys, prepared->manifest),
+                    std::back_inserter(*defaults));
+  return OwnData{prepared->folder.string(), std::move(*defaults)};
+}
+
+Result<train::PreparedData> prepare_with_progress(const store::RunSpec& spec) {
+  ProgressBar bar;
+  return train::prepare(spec, std::bind_front(&ProgressBar::show, &bar));
+}
+
+std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
+                                            const train::Manifest& manifest) {
+  constexpr std::size_t kMaxGroups = 20;
+  constexpr std::size_t kListWidth = 24;
+  constexpr std::size_t kWarningWidth = 400;  // A warning names many columns or files.
+  const std::string sample = manifest.schema.image ? "image" : "row";
+  std::string text = cat(train::counted(manifest.train.rows, "training " + sample), ", ",
+                         train::counted(manifest.validation.rows, "validation " + sample));
+  const bool is_random = data.validation_path.empty() && !train::is_prepared(data.path);
+  if (is_random && !manifest.schema.image && manifest.validation.rows > 0)
+    text += " (chosen at random; for a time series, give later rows with --validation FILE)";
+  const std::vector<NoteGroup> groups = group_notes(manifest.notes);
+  std::vector<std::string> lists;
+  std::size_t width = 0;
+  for (const NoteGroup& group : std::span(groups).first(std::min(groups.size(), kMaxGroups))) {
+    const std::size_t room = group.note->is_warning ? kWarningWidth : kListWidth;
+    const std::size_t size = lists.emplace_back(column_list(group.columns, room)).size();
+    if (size <= 2 * kListWidth) width = std::max(width, size);
+  }
+  for (std::size_t i = 0; i < lists.size(); ++i) {
+    lists[i].resize(std::max(lists[i].size(), width), ' ');
+    text += cat("\n  ", lists[i], "  ", groups[i].note->text);
+  }
+  if (groups.size() > kMaxGroups) text += "\n  manifest.json in the prepared data lists the rest";
+  if (train::is_prepared(data.path)) return {text};
+  std::error_code error;
+  const auto relative = std::filesystem::proximate(data.prepared, error).string();
+  const std::string folder = error || relative.starts_with("..") ? data.prepared : relative;
+  return {text, cat("the prepared data is in ", folder,
+                    ". Later runs reuse it, and you may delete it between runs")};
+}
+
+}  // namespace paceline::launch

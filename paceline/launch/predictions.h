@@ -1,0 +1,28 @@
+#pragma once
+
+#include <functional>
+#include <span>
+#include <string>
+
+#include "paceline/base/result.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/catalog/catalog.h"
+
+// The body of `paceline predict`. paceline-worker runs it too, for models that need LibTorch.
+namespace paceline::launch {
+
+struct PredictRequest {
+  store::RunFolder run;
+  std::string path;  // A table, or images.
+  bool probabilities = false;
+  bool json = false;
+};
+
+using MakePredictor = std::function<Result<train::Predictor>(std::span<const train::Layer> layers,
+                                                             std::span<const float> parameters)>;
+
+// Prints each prediction of the run's trained model as soon as it is known. It prints nothing
+// before it calls `make`. Returns the exit code.
+int print_predictions(const PredictRequest& request, const MakePredictor& make);
+
+}  // namespace paceline::launch

@@ -1,0 +1,313 @@
+// A table is read twice. The first pass profiles its columns, and gives the schema. The second pass
+// encodes the rows. A run with --init-from has a schema, and needs only the second pass.
+
+#include <algorithm>
+#include <set>
+#include <utility>
+
+#include "paceline/base/text.h"
+#include "paceline/trainers/prepared/conversion.h"
+
+namespace paceline::train {
+namespace {
+
+// The open files of one input.
+struct LabeledRows {
+  std::unique_ptr<RowReader> rows;
+  std::unique_ptr<RowReader> separate_targets = {};  // Null if the target is a column of `rows`.
+  std::size_t target = 0;                            // Position in target_rows().
+
+  const RowReader& target_rows() const { return separate_targets ? *separate_targets : *rows; }
+
+  Result<bool> next() {
+    const auto has_row = rows->next();
+    if (!has_row || !separate_targets) return has_row;
+    const auto has_target = separate_targets->next();
+    if (!has_target || *has_target == *has_row) return has_target;
+    return fail(Code::Corruption, *has_row ? "this row has no target" : "this target has no row",
+                "give both files the same number of rows",
+                *has_row ? rows->place() : separate_targets->place());
+  }
+};
+
+// Calls `visit` with the part of each row.
+Status for_each_row(const Conversion& conversion, Input input, LabeledRows& table,
+                    std::string_view verb, const std::function<Status(Split)>& visit) {
+  constexpr std::uint64_t kRowsPerReport = 256;
+  const std::string activity =
+      cat(verb, " ", std::filesystem::path(input.path).filename().string());
+  for (std::uint64_t row = 0;; ++row) {
+    if (row % kRowsPerReport == 0) conversion.on_progress(activity, table.rows->progress());
+    const auto has_row = table.next();
+    if (!has_row) return fail(has_row.error());
+    if (!*has_row && row > 0) return {};
+    if (!*has_row) return fail(Code::Corruption, "the table has no rows", "add some", input.path);
+    if (auto ok = visit(input.splitter.next()); !ok) return ok;
+  }
+}
+
+// ---- opening ----
+
+Result<CsvFormat> format_of_options(const store::RunSpec::Data& data) {
+  CsvFormat format{.has_header = data.header};
+  const std::string separator = data.separator == "tab" ? "\t" : data.separator;
+  if (separator.size() > 1 || separator.find_first_not_of(",;\t| ") != separator.npos) {
+    return fail(Code::InvalidArgument, cat(quoted_cell(separator), " cannot separate cells"),
+                "use ',', ';', '|', ' ' or tab", "data.separator");
+  }
+  if (!data.decimal.empty() && data.decimal != "." && data.decimal != ",") {
+    return fail(Code::InvalidArgument, cat(quoted_cell(data.decimal), " is not a decimal mark"),
+                "use '.' or ','", "data.decimal");
+  }
+  if (!separator.empty()) format.separator = separator.front();
+  if (!data.decimal.empty()) format.decimal = data.decimal.front();
+  return format;
+}
+
+// Returns all columns that the options name.
+std::vector<std::string> named_columns(const store::RunSpec::Data& data) {
+  std::vector<std::string> names =
+      list_of_names(cat(data.ignore, ",", data.numeric, ",", data.categorical));
+  if (!data.target.empty() && !data.has_target_file()) names.insert(names.begin(), data.target);
+  return names;
+}
+
+Result<LabeledRows> open_labeled(const Input& input, const CsvFormat& format,
+                                 const CsvHints& hints) {
+  auto rows = open_rows(input.path, format, hints);
+  if (!rows) return fail(rows.error());
+  if (!input.target.ends_with(".npy")) return LabeledRows{std::move(*rows)};
+  auto targets = open_targets(input.target);
+  if (!targets) return fail(targets.error());
+  return LabeledRows{std::move(*rows), std::move(*targets)};
+}
+
+// Opens the training file while it has no schema yet.
+Result<LabeledRows> open_first(const store::RunSpec::Data& data, const Input& input,
+                               const CsvFormat& format) {
+  const std::vector<std::string> named = named_columns(data);
+  auto table = open_labeled(input, format, {.names = named});
+  if (!table) return table;
+  if (data.target.empty()) {
+    const RowReader& rows = *table->rows;
+    return fail(Code::InvalidArgument, "the table needs a target to predict",
+                cat("add --target COLUMN or --target FILE.npy. The last column is ",
+                    rows.has_header() ? quoted_cell(rows.columns().back()) : "-1"),
+                input.path);
+  }
+  const auto positions = find_columns(*table->rows, named, input.path);
+  if (!positions) return fail(positions.error());
+  std::set<std::size_t> seen;
+  for (const std::size_t position : *positions) {
+    if (seen.insert(position).second) continue;
+    return fail(Code::InvalidArgument,
+                cat("the options name the column ", quoted_cell(table->rows->columns()[position]),
+                    " twice"),
+                "name it in only one of --target, --ignore, --numeric and --categorical",
+                input.path);
+  }
+  if (!table->separate_targets) table->target = positions->front();
+  return table;
+}
+
+Result<LabeledRows> open_with_schema(const Input& input, const Schema& schema,
+                                     const CsvFormat& format) {
+  auto table = open_labeled(input, format, csv_hints(schema));
+  if (!table || table->separate_targets) return table;
+  const RowReader& rows = *table->rows;
+  const bool is_alike = rows.has_header() == schema.has_header;
+  if (!is_alike && rows.columns().size() == schema.columns &&
+      schema.target.index < schema.columns) {
+    table->target = schema.target.index;
+    return table;
+  }
+  const std::string name = input.target.empty() ? schema.target.name : input.target;
+  const auto position = find_columns(rows, {&name, 1}, input.path);
+  if (!position) return fail(position.error());
+  table->target = position->front();
+  if (rows.has_header() || rows.columns().size() == schema.columns) return table;
+  return fail(Code::Corruption,
+              cat("expected the ", schema.columns, " columns of the training file, got ",
+                  rows.columns().size()),
+              "give the same columns in the same order", input.path);
+}
+
+// ---- the first pass ----
+
+class TableProfile {
+ public:
+  TableProfile(const store::RunSpec::Data& data, const LabeledRows& table, const CsvFormat& format)
+      : options_{table.rows->columns().size(), data.max_categories, data.clip_outliers},
+        schema_{.target = target_column(table),
+                .columns = options_.columns,
+                .has_header = table.rows->has_header(),
+                .has_decimal_comma = table.rows->has_decimal_comma(),
+                .format = format,
+                .missing = list_of_names(data.missing)},
+        cells_(schema_.missing),
+        target_(schema_.target, target_type(data.task), options_) {
+    const RowReader& rows = *table.rows;
+    const auto named_in = [&](const std::string& list) {
+      const auto positions = find_columns(rows, list_of_names(list), {}).value();
+      return std::set(positions.begin(), positions.end());
+    };
+    const auto ignored = named_in(data.ignore);
+    const auto numeric = named_in(data.numeric);
+    const auto categorical = named_in(data.categorical);
+    for (std::size_t i = 0; i < schema_.columns; ++i) {
+      const std::string& name = rows.columns()[i];
+      if (i == schema_.target.index) continue;
+      // pandas and R write the row numbers into a column without a name.
+      if (ignored.contains(i) || name.empty()) {
+        unused_.push_back(
+            {name, name.empty() ? "left out: it has no name" : "left out by --ignore"});
+        continue;
+      }
+      const ColumnType type = numeric.contains(i)       ? ColumnType::Numeric
+                              : categorical.contains(i) ? ColumnType::Categorical
+                                                        : ColumnType::Auto;
+      features_.emplace_back(Column{name, i}, type, options_);
+    }
+  }
+
+  // Has no features and no labels yet, but suffices to open further files.
+  const Schema& schema() const { return schema_; }
+
+  void add(const LabeledRows& table, Split split) {
+    const Cell target = cells_.read(table.target_rows(), table.target);
+    target_.add(table.target_rows(), table.target, target, split == Split::Train);
+    if (split != Split::Train || target.kind == Cell::Kind::Missing) return;
+    for (FeatureProfile& feature : features_) feature.add(*table.rows, cells_);
+  }
+
+  Result<Manifest> decide() const {
+    Manifest manifest{.schema = schema_};
+    const auto target = target_.decide(manifest.schema);
+    if (!target) return fail(target.error());
+    manifest.notes.push_back(*target);
+    for (const FeatureProfile& feature : features_) {
+      auto [column, note] = feature.decide();
+      if (column) manifest.schema.features.push_back(std::move(*column));
+      manifest.notes.push_back(std::move(note));
+    }
+    if (schema_.has_decimal_comma && !schema_.format.decimal)
+      manifest.notes.push_back(
+          {"all numbers", "have a decimal comma (--set data.decimal=. changes that)"});
+    std::ranges::copy(unused_, std::back_inserter(manifest.notes));
+    if (manifest.schema.features.empty()) return no_feature(std::span(manifest.notes).subspan(1));
+    if (std::cmp_less_equal(manifest.schema.input_shape().size(), kMaxColumns)) return manifest;
+    return fail(Code::Corruption, cat("the columns need more than ", kMaxColumns, " inputs"),
+                "leave some out with --ignore, or lower data.max_categories");
+  }
+
+ private:
+  // A target from another file counts as one column after the last.
+  static Column target_column(const LabeledRows& table) {
+    const std::vector<std::string>& names = table.rows->columns();
+    return table.separate_targets ? Column{"target", names.size()}
+                                  : Column{names[table.target], table.target};
+  }
+
+  static tl::unexpected<Error> no_feature(std::span<const ColumnNote> notes) {
+    constexpr std::size_t kMaxNamed = 20;
+    std::string what = "the table has no feature";
+    for (const ColumnNote& note : notes.first(std::min(notes.size(), kMaxNamed)))
+      what += cat(". ", quoted_cell(note.column), " is ", note.text);
+    return fail(Code::Corruption, what, "the model needs a column beside the target");
+  }
+
+  ProfileOptions options_;
+  Schema schema_;
+  CellReader cells_;
+  TargetProfile target_;
+  std::vector<FeatureProfile> features_;
+  std::vector<ColumnNote> unused_;
+};
+
+// Returns a manifest with the schema and its notes.
+Result<Manifest> profile_table(const Conversion& conversion, std::span<const Input> inputs,
+                               const CsvFormat& format) {
+  auto table = open_first(conversion.data, inputs.front(), format);
+  if (!table) return fail(table.error());
+  TableProfile profile(conversion.data, *table, format);
+  for (const Input& input : inputs) {
+    if (input.is_validation) table = open_with_schema(input, profile.schema(), format);
+    if (!table) return fail(table.error());
+    const Status read = for_each_row(conversion, input, *table, "scanning", [&](Split split) {
+      profile.add(*table, split);
+      return Status{};
+    });
+    if (!read) return fail(read.error());
+  }
+  const auto manifest = profile.decide();
+  return manifest ? manifest : fail_at(manifest.error(), inputs.front().path);
+}
+
+// ---- the second pass ----
+
+void merge_notes(std::vector<ColumnNote>& notes, std::span<const ColumnNote> more,
+                 std::string_view prefix) {
+  std::unordered_map<std::string, std::size_t> position_of;
+  for (std::size_t i = 0; i < notes.size(); ++i) position_of.emplace(notes[i].column, i);
+  for (const ColumnNote& note : more) {
+    const auto [entry, is_new] = position_of.emplace(note.column, notes.size());
+    if (is_new) notes.push_back({note.column});
+    ColumnNote& merged = notes[entry->second];
+    merged.text += cat(is_new ? "" : "; ", prefix, note.text);
+    merged.is_warning = merged.is_warning || note.is_warning;
+  }
+}
+
+Status encode_rows(const Conversion& conversion, const Input& input, const CsvFormat& format,
+                   Manifest& manifest, PartWriters& writers) {
+  const Schema& schema = manifest.schema;
+  auto table = open_with_schema(input, schema, format);
+  if (!table) return fail(table.error());
+  auto features = RowEncoder::bind(schema, *table->rows, input.path);
+  if (!features) return fail(features.error());
+  if (!table->separate_targets && features->uses(table->target)) {
+    return fail(Code::InvalidArgument, "the target is one of the model's features",
+                cat("the model predicts ", quoted_cell(schema.target.name)), "--target");
+  }
+  TargetEncoder targets(schema, outliers_of(conversion, input));
+  std::vector<float> codes(schema.features.size());
+  const Status read =
+      for_each_row(conversion, input, *table, "encoding", [&](Split split) -> Status {
+        const auto target = targets.encode(table->target_rows(), table->target);
+        if (!target) return fail(target.error());
+        if (!*target) return {};
+        features->encode(*table->rows, codes);
+        return writers.add(split, codes, **target);
+      });
+  const std::string_view prefix = input.is_validation ? "in the validation data, " : "";
+  merge_notes(manifest.notes, targets.notes(), prefix);
+  merge_notes(manifest.notes, features->notes(), prefix);
+  return read;
+}
+
+}  // namespace
+
+Result<Manifest> convert_table(const Conversion& conversion) {
+  const auto inputs = inputs_of(conversion);
+  if (!inputs) return fail(inputs.error());
+  auto format = format_of_options(conversion.data);
+  if (!format) return fail(format.error());
+  if (conversion.schema && *format == CsvFormat{}) format = conversion.schema->format;
+  auto manifest = conversion.schema ? Manifest{.schema = *conversion.schema}
+                                    : profile_table(conversion, *inputs, *format);
+  if (!manifest) return manifest;
+  PartWriters writers(conversion.folder, manifest->schema);
+  for (const Input& input : *inputs) {
+    // The second pass must read the training file as the first one did.
+    CsvFormat own = *format;
+    if (!conversion.schema && !input.is_validation) {
+      own.has_header = manifest->schema.has_header;
+      own.decimal = manifest->schema.has_decimal_comma ? ',' : '.';
+    }
+    if (auto ok = encode_rows(conversion, input, own, *manifest, writers); !ok)
+      return fail(ok.error());
+  }
+  return writers.finish(std::move(*manifest), conversion.data.path);
+}
+
+}  // namespace paceline::train

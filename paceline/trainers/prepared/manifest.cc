@@ -1,0 +1,136 @@
+#include "paceline/trainers/prepared/manifest.h"
+
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/base/hash.h"
+#include "paceline/base/json.h"
+#include "paceline/base/text.h"
+#include "paceline/store/run_folder.h"
+
+namespace paceline::train {
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+constexpr int kManifestFormat = 1;
+
+Json part_json(const Part& part) {
+  return {{"rows", part.rows},
+          {"inputs_sha256", part.inputs_sha256},
+          {"targets_sha256", part.targets_sha256},
+          {"class_counts", part.class_counts},
+          {"target_sum", part.target_sum},
+          {"target_squares", part.target_squares}};
+}
+
+// nlohmann would cast any number, also one that does not fit.
+std::uint64_t count_of(const Json& json) {
+  return json.is_number_unsigned() ? json.get<std::uint64_t>() : 0;
+}
+
+// The manifest chooses no file name, so it cannot lead outside its folder.
+void read_part(const Json& manifest, Part& part) {
+  const Json& json = manifest.at(part.name);
+  part.rows = count_of(json.at("rows"));
+  part.inputs_sha256 = json.at("inputs_sha256");
+  part.targets_sha256 = json.at("targets_sha256");
+  for (const Json& count : json.at("class_counts")) part.class_counts.push_back(count_of(count));
+  part.target_sum = json.at("target_sum");
+  part.target_squares = json.at("target_squares");
+}
+
+bool is_consistent(const Manifest& manifest) {
+  constexpr std::uint64_t kMaxRows = 1'000'000'000'000;
+  const auto fits = [&](const Part& part) {
+    return part.rows <= kMaxRows && part.class_counts.size() == manifest.schema.labels.size();
+  };
+  return manifest.train.rows > 0 && fits(manifest.train) && fits(manifest.validation);
+}
+
+}  // namespace
+
+std::string Manifest::inputs() const {
+  Sha256 hash;
+  for (const Part* part : {&train, &validation})
+    hash.update(part->inputs_sha256 + part->targets_sha256);
+  Json json{{"checksum", hash.hex().substr(0, 16)}};
+  json.update(to_json(schema));
+  return json.dump();
+}
+
+std::string to_json_text(const Manifest& manifest) {
+  Json notes = Json::array();
+  for (const ColumnNote& note : manifest.notes)
+    notes.push_back({{"column", note.column}, {"text", note.text}, {"warning", note.is_warning}});
+  const Json json{{"format", kManifestFormat},
+                  {"notes", std::move(notes)},
+                  {manifest.train.name, part_json(manifest.train)},
+                  {manifest.validation.name, part_json(manifest.validation)},
+                  {"schema", to_json(manifest.schema)}};
+  return json.dump(1, ' ', false, Json::error_handler_t::replace) + "\n";
+}
+
+Result<Manifest> parse_manifest(std::string_view text) {
+  constexpr const char* kFix = "copy the folder again, or train on the original files";
+  const auto invalid = fail(Code::Corruption, "invalid manifest of a prepared data set", kFix);
+  const Json json = parse_json_or_null(text, kLocalJson);
+  try {
+    if (json.at("format") != kManifestFormat)
+      return fail(Code::Corruption, "another version of Paceline has prepared this data", kFix);
+    auto schema = schema_from_json(json.at("schema"));
+    if (!schema) return invalid;
+    Manifest manifest{.schema = std::move(*schema)};
+    read_part(json, manifest.train);
+    read_part(json, manifest.validation);
+    for (const Json& note : json.at("notes"))
+      manifest.notes.push_back({note.at("column"), note.at("text"), note.at("warning")});
+    if (is_consistent(manifest)) return manifest;
+    return invalid;
+  } catch (const Json::exception&) {
+    return invalid;
+  }
+}
+
+std::filesystem::path manifest_file(const std::filesystem::path& folder) {
+  return folder / "manifest.json";
+}
+
+// A folder of images may have a manifest.json of its own.
+bool is_prepared(const std::filesystem::path& folder) {
+  const auto files = store::list_folder(folder).value_or(std::vector<std::filesystem::path>{});
+  return std::ranges::any_of(files,
+                             [](auto& file) { return file.string().ends_with("-inputs.npy"); });
+}
+
+Result<Manifest> read_manifest(const std::filesystem::path& folder) {
+  const auto manifest = store::read_file(manifest_file(folder)).and_then(parse_manifest);
+  return manifest ? manifest : fail_at(manifest.error(), manifest_file(folder).string());
+}
+
+Baseline baseline_of(const Manifest& manifest) {
+  const Part& train = manifest.train;
+  const Part& validation = manifest.validation;
+  if (validation.rows == 0) return {};
+  const auto train_rows = static_cast<double>(train.rows);
+  const auto rows = static_cast<double>(validation.rows);
+  if (manifest.schema.is_regression()) {
+    const double mean = train.target_sum / train_rows;
+    const double squares = validation.target_squares - 2 * mean * validation.target_sum;
+    return {.loss = squares / rows + mean * mean};
+  }
+  double loss = 0;
+  for (std::size_t i = 0; i < train.class_counts.size(); ++i) {
+    // Half a sample keeps the loss finite for a class that only the validation set has.
+    const double share = std::max(static_cast<double>(train.class_counts[i]), 0.5) / train_rows;
+    loss -= static_cast<double>(validation.class_counts[i]) * std::log(share);
+  }
+  const auto majority = std::ranges::max_element(train.class_counts) - train.class_counts.begin();
+  const std::uint64_t correct = validation.class_counts[static_cast<std::size_t>(majority)];
+  return {.accuracy = static_cast<double>(correct) / rows, .loss = loss / rows};
+}
+
+}  // namespace paceline::train

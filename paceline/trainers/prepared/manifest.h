@@ -1,0 +1,66 @@
+#pragma once
+
+#include <cstdint>
+#include <filesystem>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/trainers/tabular/encoder.h"
+#include "paceline/trainers/tabular/schema.h"
+
+// A prepared data set is a folder that workers map without parsing (ADR 31):
+//
+//   manifest.json            the schema, and the size and the checksums of each part
+//   NAME-inputs.npy          float32 [rows, features] with a table's codes (tabular/encoder.h), or
+//                            uint8 or float32 [rows, channels, height, width] with pixels
+//   NAME-targets.npy         float32 [rows] with classes, or standardized targets
+//
+// The parts are called "train" and "validation".
+namespace paceline::train {
+
+struct Part {
+  std::string name;
+  std::uint64_t rows = 0;
+  std::string inputs_sha256 = {};
+  std::string targets_sha256 = {};
+  std::vector<std::uint64_t> class_counts = {};  // [classes]
+  double target_sum = 0;                         // Only a regression needs these two sums.
+  double target_squares = 0;
+
+  std::string inputs_file() const { return name + "-inputs.npy"; }
+  std::string targets_file() const { return name + "-targets.npy"; }
+  bool operator==(const Part&) const = default;
+};
+
+struct Manifest {
+  Schema schema;
+  Part train = {"train"};
+  Part validation = {"validation"};
+  std::vector<ColumnNote> notes = {};
+
+  // Returns the schema with a checksum of all data. Workers and checkpoints carry this text, so a
+  // run refuses a worker or a resume with other data.
+  std::string inputs() const;
+  bool operator==(const Manifest&) const = default;
+};
+
+std::string to_json_text(const Manifest& manifest);
+// Returns Code::Corruption for any text that is not a usable manifest.
+Result<Manifest> parse_manifest(std::string_view text);
+
+std::filesystem::path manifest_file(const std::filesystem::path& folder);
+bool is_prepared(const std::filesystem::path& folder);
+Result<Manifest> read_manifest(const std::filesystem::path& folder);
+
+// The validation scores of a model that ignores its inputs. It predicts the training set's mean, or
+// the shares of its classes.
+struct Baseline {
+  std::optional<double> accuracy = {};
+  std::optional<double> loss = {};
+};
+Baseline baseline_of(const Manifest& manifest);
+
+}  // namespace paceline::train

@@ -1,0 +1,195 @@
+#include "paceline/trainers/prepared/part_files.h"
+
+#include <algorithm>
+#include <cerrno>
+#include <cmath>
+#include <cstring>
+#include <utility>
+
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+#include "paceline/os/file.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/tabular/npy.h"
+
+namespace paceline::train {
+namespace {
+
+namespace fs = std::filesystem;
+
+std::string_view inputs_dtype(const Schema& schema) {
+  return schema.image && schema.image->is_uint8 ? kNpyUint8 : kNpyFloat32;
+}
+
+std::vector<std::uint64_t> inputs_shape(const Schema& schema, std::uint64_t rows) {
+  if (!schema.image) return {rows, schema.features.size()};
+  const auto side = [](std::int64_t size) { return static_cast<std::uint64_t>(size); };
+  const Shape& shape = schema.image->shape;
+  return {rows, side(shape.channels), side(shape.height), side(shape.width)};
+}
+
+tl::unexpected<Error> damaged_file(const fs::path& file, std::string what) {
+  return fail(Code::Corruption, std::move(what),
+              "copy the folder again, or train on the original files", file.string());
+}
+
+Result<std::string> sha256_of_file(const fs::path& file) {
+  return os::map_file(file.string()).map([](const Payload& bytes) {
+    Sha256 hash;
+    read_in_slices(bytes, [&](std::span<const std::byte> slice) { hash.update(slice); });
+    return hash.hex();
+  });
+}
+
+// A hidden file records that the file had this checksum while it had this stamp.
+fs::path record_of(const fs::path& file) {
+  return file.parent_path() / cat(".", file.filename().string(), ".verified");
+}
+
+Result<std::string> hash_and_record(const fs::path& file) {
+  const std::string stamp = os::stamp_of(file);
+  const auto sha256 = sha256_of_file(file);
+  // A folder that is read-only is checked each time.
+  if (sha256) (void)store::write_file(record_of(file), cat(*sha256, " ", stamp));
+  return sha256;
+}
+
+Status verify_file(const fs::path& file, const std::string& expected) {
+  if (store::read_file(record_of(file)) == cat(expected, " ", os::stamp_of(file))) return {};
+  const auto sha256 = hash_and_record(file);
+  if (!sha256) return fail(sha256.error());
+  if (*sha256 == expected) return {};
+  return damaged_file(file, "the file is damaged, or belongs to another data set");
+}
+
+bool is_aligned(std::span<const std::byte> bytes) {
+  return reinterpret_cast<std::uintptr_t>(bytes.data()) % alignof(float) == 0;
+}
+
+Result<NpyArray> map_array(const fs::path& file, std::string_view dtype,
+                           const std::vector<std::uint64_t>& shape) {
+  auto array = NpyArray::open(file.string());
+  if (!array) return array;
+  const bool fits = array->dtype() == dtype && array->shape() == shape && !array->is_column_major();
+  if (fits && (array->rows() == 0 || is_aligned(array->row(0)))) return array;
+  return damaged_file(file, cat("expected an array of the shape ", shape_text(shape)));
+}
+
+const float* floats_of(const NpyArray& array, std::uint64_t row) {
+  return reinterpret_cast<const float*>(array.row(row).data());
+}
+
+// A model uses a class as an index.
+Status check_classes(const NpyArray& targets, std::size_t classes) {
+  for (std::uint64_t row = 0; classes > 0 && row < targets.rows(); ++row) {
+    const float label = *floats_of(targets, row);
+    if (!(label >= 0 && label < static_cast<float>(classes)))
+      return damaged_file(targets.name(), cat("row ", row, " has an invalid class"));
+  }
+  return {};
+}
+
+void read_inputs(const Schema& schema, const NpyArray& array, std::uint64_t row, float* inputs) {
+  if (!schema.image) return expand(schema.features, floats_of(array, row), inputs);
+  if (schema.image->is_uint8) {
+    std::ranges::transform(array.row(row), inputs,
+                           [](std::byte x) { return static_cast<float>(x); });
+  } else {
+    std::copy_n(floats_of(array, row), array.columns(), inputs);
+  }
+  standardize(*schema.image, {inputs, array.columns()});
+}
+
+}  // namespace
+
+PartWriter::PartWriter(const fs::path& folder, std::string name, const Schema& schema)
+    : folder_(folder),
+      part_{.name = std::move(name),
+            .class_counts = std::vector<std::uint64_t>(schema.labels.size())},
+      dtype_(inputs_dtype(schema)),
+      shape_(inputs_shape(schema, 0)),
+      inputs_(folder / part_.inputs_file(), std::ios::binary),
+      targets_(folder / part_.targets_file(), std::ios::binary) {
+  write_headers();
+}
+
+void PartWriter::write_headers() {
+  shape_.front() = part_.rows;
+  inputs_.seekp(0) << npy_header(dtype_, shape_);
+  targets_.seekp(0) << npy_header(kNpyFloat32, std::span(shape_).first(1));
+}
+
+Status PartWriter::check() const {
+  if (inputs_ && targets_) return {};
+  return fail(Code::Refused, cat("the prepared data cannot be written: ", std::strerror(errno)),
+              "free some disk space, or choose another disk with --set run.dir=FOLDER",
+              folder_.parent_path().string());
+}
+
+Status PartWriter::add(std::span<const float> values, float target) {
+  if (dtype_ == kNpyUint8) {
+    bytes_.clear();
+    for (const float pixel : values) bytes_.push_back(static_cast<char>(static_cast<int>(pixel)));
+    inputs_.write(bytes_.data(), std::ssize(bytes_));
+  } else {
+    inputs_.write(reinterpret_cast<const char*>(values.data()), std::ssize(std::as_bytes(values)));
+  }
+  targets_.write(reinterpret_cast<const char*>(&target), sizeof target);
+  ++part_.rows;
+  if (part_.class_counts.empty()) {
+    part_.target_sum += target;
+    part_.target_squares += static_cast<double>(target) * target;
+  } else {
+    ++part_.class_counts[static_cast<std::size_t>(target)];
+  }
+  return check();
+}
+
+Result<Part> PartWriter::finish() {
+  write_headers();
+  inputs_.close();
+  targets_.close();
+  const fs::path inputs = folder_ / part_.inputs_file();
+  const fs::path targets = folder_ / part_.targets_file();
+  if (inputs_ && !(os::sync_to_disk(inputs) && os::sync_to_disk(targets)))
+    inputs_.setstate(std::ios::badbit);
+  if (auto ok = check(); !ok) return fail(ok.error());
+  const auto inputs_sha256 = hash_and_record(inputs);
+  if (!inputs_sha256) return fail(inputs_sha256.error());
+  const auto targets_sha256 = hash_and_record(targets);
+  if (!targets_sha256) return fail(targets_sha256.error());
+  part_.inputs_sha256 = *inputs_sha256;
+  part_.targets_sha256 = *targets_sha256;
+  return part_;
+}
+
+Status verify_part(const fs::path& folder, const Part& part) {
+  return verify_file(folder / part.inputs_file(), part.inputs_sha256).and_then([&] {
+    return verify_file(folder / part.targets_file(), part.targets_sha256);
+  });
+}
+
+Result<Examples> map_part(const fs::path& folder, const Part& part, const Schema& schema) {
+  const auto inputs =
+      map_array(folder / part.inputs_file(), inputs_dtype(schema), inputs_shape(schema, part.rows));
+  if (!inputs) return fail(inputs.error());
+  const auto targets = map_array(folder / part.targets_file(), kNpyFloat32, {part.rows});
+  if (!targets) return fail(targets.error());
+  if (auto ok = check_classes(*targets, schema.labels.size()); !ok) return fail(ok.error());
+  const auto read = [schema, inputs = *inputs, targets = *targets](std::uint64_t row, float* to) {
+    read_inputs(schema, inputs, row, to);
+    return *floats_of(targets, row);
+  };
+  return Examples{schema.input_shape(), schema.outputs(), part.rows, read};
+}
+
+void standardize(const ImageInputs& image, std::span<float> pixels) {
+  const std::size_t area = pixels.size() / image.mean.size();
+  for (std::size_t channel = 0; channel < image.mean.size(); ++channel) {
+    const auto mean = static_cast<float>(image.mean[channel]);
+    const auto factor = static_cast<float>(1 / image.scale[channel]);
+    for (float& pixel : pixels.subspan(channel * area, area)) pixel = (pixel - mean) * factor;
+  }
+}
+
+}  // namespace paceline::train

@@ -1,0 +1,50 @@
+#pragma once
+
+#include <cstdint>
+#include <filesystem>
+#include <fstream>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/trainers/catalog/data.h"
+#include "paceline/trainers/prepared/manifest.h"
+
+// Writes, checks and maps the two .npy files of a Part.
+namespace paceline::train {
+
+class PartWriter {
+ public:
+  PartWriter(const std::filesystem::path& folder, std::string name, const Schema& schema);
+
+  // `values` are one row's codes, or one image's pixels.
+  Status add(std::span<const float> values, float target);
+  // Returns once the disk has both files.
+  Result<Part> finish();
+
+ private:
+  void write_headers();
+  Status check() const;
+
+  std::filesystem::path folder_;
+  Part part_;
+  std::string dtype_;
+  std::vector<std::uint64_t> shape_;
+  std::ofstream inputs_;
+  std::ofstream targets_;
+  std::vector<char> bytes_;
+};
+
+// Compares the files with their checksums. It reads only files that have changed since the last
+// check, or that were copied.
+Status verify_part(const std::filesystem::path& folder, const Part& part);
+
+// Maps the files. It checks their shapes and their labels, but no checksum.
+Result<Examples> map_part(const std::filesystem::path& folder, const Part& part,
+                          const Schema& schema);
+
+// Turns one image's pixels into the model's inputs.
+void standardize(const ImageInputs& image, std::span<float> pixels);
+
+}  // namespace paceline::train

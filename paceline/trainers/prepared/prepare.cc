@@ -1,0 +1,171 @@
+#include "paceline/trainers/prepared/prepare.h"
+
+#include <chrono>
+#include <thread>
+#include <utility>
+
+#include "paceline/base/hash.h"
+#include "paceline/base/text.h"
+#include "paceline/os/file.h"
+#include "paceline/os/secret_file.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/images/image.h"
+#include "paceline/trainers/prepared/conversion.h"
+#include "paceline/trainers/prepared/image_source.h"
+
+namespace paceline::train {
+namespace {
+
+namespace fs = std::filesystem;
+
+// Raise it when the same input gives other files, so that no run reuses the old ones.
+constexpr int kConversionVersion = 1;
+
+Result<PreparedData> open_prepared(const fs::path& folder) {
+  auto manifest = read_manifest(folder);
+  if (!manifest) return fail(manifest.error());
+  for (const Part* part : {&manifest->train, &manifest->validation}) {
+    if (auto ok = verify_part(folder, *part); !ok) return fail(ok.error());
+  }
+  return PreparedData{store::absolute_path(folder), std::move(*manifest)};
+}
+
+// Returns a text that changes whenever the file changes, or an image in the folder.
+Result<std::string> stamp_of_input(const fs::path& path) {
+  std::error_code error;
+  if (fs::is_regular_file(path, error)) return os::stamp_of(path);
+  if (store::is_missing(path))
+    return fail(Code::NotFound, "there is no such file or folder", "check the path", path.string());
+  if (fs::is_other(path, error)) {
+    return fail(Code::NotFound, "the data is read twice, so it cannot be a pipe or a device",
+                "save the data in a file", path.string());
+  }
+  return list_images(fs::weakly_canonical(path, error).string()).map([](const ImageListing& all) {
+    Sha256 hash;
+    for (const std::string& image : all.paths) hash.update(cat(image, '\0', os::stamp_of(image)));
+    return hash.hex();
+  });
+}
+
+// Returns a name such as "titanic-3f9a0c71d2e4b658".
+Result<std::string> folder_name(store::RunSpec spec) {
+  constexpr std::size_t kMaxStem = 40;
+  std::error_code error;
+  const std::string file = fs::weakly_canonical(spec.data.path, error).filename().string();
+  spec.data.prepared.clear();
+  for (const store::DataPath& path : store::data_paths(spec.data)) {
+    const auto stamp = stamp_of_input(spec.data.*path.member);
+    if (!stamp) return stamp;
+    spec.data.*path.member = *stamp + fs::path(spec.data.*path.member).extension().string();
+  }
+  Sha256 hash;
+  hash.update(cat(kConversionVersion, " ", spec.run.seed));
+  for (const store::KeyDoc& key : store::config_keys(spec)) {
+    if (key.key.starts_with("data.")) hash.update(cat("\n", key.value));
+  }
+  std::string stem = file.substr(0, std::min(file.find('.'), kMaxStem));
+  std::erase_if(stem, [](unsigned char c) { return c <= ' ' || c >= 0x7f; });
+  return cat(stem.empty() ? "data" : stem, "-", hash.hex().substr(0, 16));
+}
+
+tl::unexpected<Error> unwritable(const fs::path& folder, const std::error_code& error) {
+  return fail(Code::Refused, cat("this folder cannot be made: ", error.message()),
+              "set run.dir to a folder that you may write to", folder.string());
+}
+
+// The lock ends with its process, however that ends.
+Result<os::Fd> lock_preparations(const fs::path& cache, double seconds,
+                                 const OnProgress& on_progress) {
+  constexpr auto kPause = std::chrono::milliseconds(100);
+  std::error_code error;
+  fs::create_directories(cache.parent_path(), error);
+  if (!error) os::make_secret_folder(cache, error);
+  if (error) return unwritable(cache, error);
+  os::Fd lock = os::open_to_append(cache / ".lock");
+  for (double waited = 0; !os::try_lock(lock); waited += to_seconds(kPause)) {
+    if (waited >= seconds) {
+      return fail(Code::DeadlineExceeded, "another process is still preparing data here",
+                  "try again, or raise cluster.join_timeout", cache.string());
+    }
+    on_progress("waiting for another process that prepares data", 0);
+    std::this_thread::sleep_for(kPause);
+  }
+  return lock;
+}
+
+Result<std::optional<Schema>> given_schema(const store::RunSpec::Data& data) {
+  if (data.schema.empty()) return std::nullopt;
+  const auto schema = parse_schema(data.schema);
+  if (!schema) return fail_at(schema.error(), "data.schema");
+  if (schema->image.has_value() == (data.name == "images")) return *schema;
+  return fail(Code::InvalidArgument,
+              cat("the earlier model was trained on ", schema->image ? "images" : "a table"),
+              "give data of that kind", "--init-from");
+}
+
+Status convert(const store::RunSpec& spec, const fs::path& draft,
+               const OnProgress& on_progress) try {
+  const auto schema = given_schema(spec.data);
+  if (!schema) return fail(schema.error());
+  const Conversion conversion{spec.data, spec.run.seed, *schema, draft, on_progress};
+  const auto manifest = (spec.data.name == "images" ? convert_images : convert_table)(conversion);
+  if (!manifest) return fail(manifest.error());
+  return store::write_file(manifest_file(draft), to_json_text(*manifest));
+} catch (const std::bad_alloc&) {
+  return fail(Code::Refused, "the memory does not suffice to prepare the data",
+              "use fewer columns, or smaller images", spec.data.path);
+}
+
+// The caller holds the lock. So an existing draft is what an interrupted process has left.
+Status convert_into(const store::RunSpec& spec, const fs::path& folder,
+                    const OnProgress& on_progress) {
+  const fs::path draft = folder.parent_path() / "incomplete";
+  std::error_code error;
+  fs::remove_all(draft, error);
+  fs::create_directory(draft, error);
+  if (error) return unwritable(draft, error);
+  Status done = convert(spec, draft, on_progress);
+  if (done && folder_name(spec) != folder.filename().string()) {
+    done = fail(Code::Corruption, "the data has changed while it was read",
+                "start again when it is complete", spec.data.path);
+  }
+  if (done) {
+    fs::remove_all(folder, error);
+    fs::rename(draft, folder, error);
+    if (error) done = unwritable(folder, error);
+  }
+  fs::remove_all(draft, error);
+  return done;
+}
+
+}  // namespace
+
+Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_progress) {
+  if (spec.data.path.empty())
+    return fail(Code::InvalidArgument, "the run trains on your own files", "add --data PATH");
+  if (is_prepared(spec.data.path)) return open_prepared(spec.data.path);
+  const auto name = folder_name(spec);
+  if (!name) return fail(name.error());
+  const fs::path folder = fs::path(spec.run.dir) / "prepared" / *name;
+  if (auto reused = open_prepared(folder)) return reused;
+  const auto lock = lock_preparations(folder.parent_path(), spec.cluster.join_timeout, on_progress);
+  if (!lock) return fail(lock.error());
+  if (auto reused = open_prepared(folder)) return reused;
+  return convert_into(spec, folder, on_progress).and_then([&] { return open_prepared(folder); });
+}
+
+std::string kind_of_files(const std::string& path, bool wants_images) {
+  if (is_prepared(path)) {
+    const auto manifest = read_manifest(path);
+    return manifest && manifest->schema.image ? "images" : "table";
+  }
+  std::error_code error;
+  if (fs::is_directory(path, error) || has_image_extension(path)) return "images";
+  if (!path.ends_with(".npy")) return "table";
+  const auto array = NpyArray::open(path);
+  if (!array || !image_shape(*array)) return "table";
+  const bool is_clear = array->shape().size() == 4 || array->dtype() == kNpyUint8;
+  return is_clear || wants_images ? "images" : "table";
+}
+
+}  // namespace paceline::train

@@ -1,0 +1,36 @@
+#pragma once
+
+#include <filesystem>
+#include <functional>
+#include <string>
+#include <string_view>
+
+#include "paceline/base/result.h"
+#include "paceline/store/run_spec.h"
+#include "paceline/trainers/prepared/manifest.h"
+
+namespace paceline::train {
+
+// Gets what is being done, and the share of it that is done, from 0 to 1. The calls are frequent.
+using OnProgress = std::function<void(std::string_view activity, double share)>;
+
+struct PreparedData {
+  std::filesystem::path folder;
+  Manifest manifest;
+};
+
+// Returns the prepared data set for the spec's section [data], whose name is "table" or "images".
+// run.seed decides the validation split.
+//
+// If data.path is a prepared data set, this only verifies it. Otherwise the result lies in
+// RUN.DIR/prepared, in a folder that is named after the input's files and the options. If that
+// folder is missing or damaged, this converts the input. The folder gets its name last, so an
+// interrupted conversion leaves nothing that looks whole. Processes that share the disk wait for
+// each other, up to cluster.join_timeout.
+Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_progress);
+
+// Returns "table" or "images" for the user's files, by their form. `wants_images` settles the case
+// of a float array with three dimensions.
+std::string kind_of_files(const std::string& path, bool wants_images);
+
+}  // namespace paceline::train
