@@ -78,6 +78,7 @@ nav:
           - how-to/choose-a-policy.md
           - how-to/choose-a-code.md
           - how-to/tables.md
+          - how-to/images.md
           - how-to/own-model.md
           - how-to/cpp-library.md
           - tutorial/write-a-policy.md
