@@ -100,7 +100,7 @@ def scripts(request, monkeypatch):
 
     A cold test in tests/full gets no shortcut at all.
     """
-    folder, is_cold = request.path.parent.name, request.node.get_closest_marker("cold")
+    folder, is_cold = request.path.parent.name, request.node.get_closest_marker("cold") or os.environ.get("COLD")
     for environment in (os.environ, ENVIRONMENT):
         if folder == "e2e" or (folder == "full" and not is_cold):
             monkeypatch.setitem(environment, "PYTHONPATH", str(QUICK_START))
