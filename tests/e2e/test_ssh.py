@@ -158,6 +158,16 @@ def test_train_sends_its_program_and_its_data_and_installs_no_python(project, tm
     }
 
 
+def test_train_sends_a_table_with_its_validation_data_and_starts_from_an_earlier_model(project):
+    (project / "t.csv").write_text("x,size\n" + "1,small\n9,large\n" * 50)
+    (project / "v.csv").write_text("x,size\n2,small\n8,large\n")
+    train = [PACELINE, "train", "--data", "t.csv", "--validation", "v.csv", "-np", "1", "--json"]
+    subprocess.run([*train, "--target", "size"], cwd=project, check=True, timeout=DEADLINE)
+    on_box = ["--init-from", "latest", "--on", "box", "--min-machines", "2", "--open=127.0.0.1:0"]
+    summary = json.loads(subprocess.check_output([*train, *on_box], cwd=project, timeout=DEADLINE))
+    assert (summary["workers"], summary["test_accuracy"]) == (2, 1)
+
+
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
     first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", *FORCE_SHARING)
     # After a long cut, the host first trains a fork, which the first machine may overrule.
