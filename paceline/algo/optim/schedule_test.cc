@@ -137,7 +137,7 @@ TEST(Schedule, AnUnknownNameIsMetWithTheNearest) {
   ASSERT_FALSE(scale);
   EXPECT_EQ(to_string(scale.error()),
             "optimizer.lr_scale: \"linear\" is not a known scale of the learning rate; use one of "
-            "per_sample, per_update");
+            "per_sample, per_update, sqrt_workers");
 }
 
 }  // namespace schedule_test
