@@ -130,7 +130,8 @@ std::vector<NoteGroup> group_notes(std::span<const train::ColumnNote> notes) {
     if (is_new) groups.push_back({.note = &note});
     groups[entry->second].columns.push_back(note.column.empty() ? "(no name)" : note.column);
   }
-  std::ranges::stable_partition(groups, [](auto& group) { return group.note->is_warning; });
+  std::ranges::stable_sort(groups, std::greater{},
+                           [](auto& group) { return group.note->is_warning; });
   return groups;
 }
 

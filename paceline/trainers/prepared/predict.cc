@@ -87,7 +87,7 @@ class Batcher {
 void warn_of_cells(const RowEncoder& encoder, const Warn& warn) {
   constexpr std::size_t kMaxNamed = 10;
   std::vector<ColumnNote> notes = encoder.notes();
-  std::ranges::stable_partition(notes, &ColumnNote::is_warning);
+  std::ranges::stable_sort(notes, std::greater{}, &ColumnNote::is_warning);
   for (const ColumnNote& note : std::span(notes).first(std::min(notes.size(), kMaxNamed)))
     warn(cat("column ", quoted_cell(note.column), ": ", note.text));
   if (notes.size() > kMaxNamed)
