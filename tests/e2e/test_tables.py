@@ -158,8 +158,9 @@ def test_a_folder_of_images_trains_and_predicts_files_and_arrays(model):
     assert "pictures/red/broken.png" in done.stderr
     predicted = pd.read_csv(io.StringIO(done.stdout))
     assert len(predicted) == 60 and list(predicted["class"]) == list(predicted["file"].str.split("/").str[1])
-    np.save("large.npy", pixels.repeat(2, 1).repeat(2, 2))
-    assert np.array_equal(predictions("large.npy")["class"] == "red", is_red)
+    # Resizing removes the border again, and leaves the other pixels as they are.
+    np.save("wide.npy", np.pad(pixels, [(0, 0), (0, 0), (2, 2), (0, 0)]))
+    assert np.array_equal(predictions("wide.npy")["class"] == "red", is_red)
     np.save("floats.npy", pixels / 255)
     assert "expected uint8 images" in paceline("predict", "latest", "floats.npy", code=3).stderr
 
