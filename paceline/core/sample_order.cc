@@ -1,6 +1,7 @@
 #include "paceline/core/sample_order.h"
 
 #include <bit>
+#include <numeric>
 
 #include "paceline/base/check.h"
 
@@ -44,6 +45,64 @@ std::uint64_t SampleOrder::sample_at(std::uint64_t position) const {
     index = permute(index, key);
   } while (index >= dataset_size_);
   return index;
+}
+
+PartitionedOrder::PartitionedOrder(std::uint64_t seed, const std::vector<std::uint64_t>& sizes)
+    : seed_(seed), starts_(sizes.size() + 1) {
+  PACELINE_CHECK(!sizes.empty(), "there is a partition");
+  std::partial_sum(sizes.begin(), sizes.end(), starts_.begin() + 1);
+}
+
+// Takes the first positions of the stream of the partitions from `low` to before `high`. Returns
+// how many of them go to the lower half of these partitions.
+std::uint64_t PartitionedOrder::in_lower_half(std::size_t low, std::size_t high,
+                                              std::uint64_t positions) const {
+  __extension__ using Wide = unsigned __int128;
+  const std::uint64_t lower = starts_[std::midpoint(low, high)] - starts_[low];
+  return static_cast<std::uint64_t>(Wide{positions} * lower / (starts_[high] - starts_[low]));
+}
+
+std::uint64_t PartitionedOrder::count_before(std::uint32_t partition,
+                                             std::uint64_t position) const {
+  for (std::size_t low = 0, high = starts_.size() - 1; high - low > 1;) {
+    const std::size_t middle = std::midpoint(low, high);
+    const std::uint64_t lower = in_lower_half(low, high, position);
+    position = partition < middle ? lower : position - lower;
+    (partition < middle ? high : low) = middle;
+  }
+  return position;
+}
+
+// `index` is a position of the partition's own stream. mix(0) is 0, so partition 0 keeps the seed.
+std::uint64_t PartitionedOrder::sample_of(std::size_t partition, std::uint64_t index) const {
+  const SampleOrder order(seed_ ^ mix(partition), starts_[partition + 1] - starts_[partition]);
+  return starts_[partition] + order.sample_at(index);
+}
+
+std::uint64_t PartitionedOrder::sample_at(std::uint64_t position) const {
+  std::size_t low = 0;
+  for (std::size_t high = starts_.size() - 1; high - low > 1;) {
+    const std::size_t middle = std::midpoint(low, high);
+    const std::uint64_t lower = in_lower_half(low, high, position);
+    const bool is_lower = in_lower_half(low, high, position + 1) > lower;
+    position = is_lower ? lower : position - lower;
+    (is_lower ? high : low) = middle;
+  }
+  return sample_of(low, position);
+}
+
+std::uint64_t PartitionedOrder::count_in(std::uint32_t partition, std::uint64_t begin,
+                                         std::uint64_t count) const {
+  return count_before(partition, begin + count) - count_before(partition, begin);
+}
+
+std::vector<std::uint64_t> PartitionedOrder::samples_in(std::uint32_t partition,
+                                                        std::uint64_t begin,
+                                                        std::uint64_t count) const {
+  const std::uint64_t first = count_before(partition, begin);
+  std::vector<std::uint64_t> samples(count_in(partition, begin, count));
+  for (std::size_t i = 0; i < samples.size(); ++i) samples[i] = sample_of(partition, first + i);
+  return samples;
 }
 
 }  // namespace paceline::core

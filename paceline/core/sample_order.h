@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <vector>
 
 namespace paceline::core {
 
@@ -26,6 +27,34 @@ class SampleOrder {
   std::uint64_t seed_;
   std::uint64_t dataset_size_;
   std::uint32_t half_bits_;  // Half the bits of the network's domain.
+};
+
+// The stream of a training set that is the concatenation of partitions (ADR 32). Each partition
+// shuffles its own samples, and the stream interleaves the partitions in proportion to their sizes.
+// So any range of positions has its share of each partition, up to log2(partitions) samples, and an
+// epoch has each sample once. With one partition, this is the stream of SampleOrder.
+//
+// The interleaving halves the partitions recursively. Of the first t positions, a half with the
+// share p of the samples gets floor(t * p), and the other half gets the rest.
+class PartitionedOrder {
+ public:
+  // sizes: [partitions] Samples in each one. There is a partition, and none is empty.
+  PartitionedOrder(std::uint64_t seed, const std::vector<std::uint64_t>& sizes);
+
+  // Returns the index in the whole training set of the sample at that position.
+  std::uint64_t sample_at(std::uint64_t position) const;
+  // These two concern the partition's samples among `count` positions from `begin` on.
+  std::uint64_t count_in(std::uint32_t partition, std::uint64_t begin, std::uint64_t count) const;
+  std::vector<std::uint64_t> samples_in(std::uint32_t partition, std::uint64_t begin,
+                                        std::uint64_t count) const;
+
+ private:
+  std::uint64_t in_lower_half(std::size_t low, std::size_t high, std::uint64_t positions) const;
+  std::uint64_t count_before(std::uint32_t partition, std::uint64_t position) const;
+  std::uint64_t sample_of(std::size_t partition, std::uint64_t index) const;
+
+  std::uint64_t seed_;
+  std::vector<std::uint64_t> starts_;  // [partitions + 1] First sample of each one, and the end.
 };
 
 }  // namespace paceline::core

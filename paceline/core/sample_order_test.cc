@@ -68,5 +68,42 @@ TEST(SampleOrder, TakesSetsOfAnySize) {
   for (std::uint64_t i = 0; i < 1000; ++i) EXPECT_LT(order.sample_at(i * 12'345'678'901), kSize);
 }
 
+TEST(PartitionedOrder, WithOnePartitionIsTheUsualOrder) {
+  const PartitionedOrder order(7, {100});
+  for (std::uint64_t i = 0; i < 250; ++i)
+    EXPECT_EQ(order.sample_at(i), SampleOrder(7, 100).sample_at(i));
+}
+
+// The test walks through the positions one by one, and sorts their samples into the partitions.
+TEST(PartitionedOrder, GivesEachRangeItsShareOfEachPartitionAndEachEpochAllSamples) {
+  const std::vector<std::uint64_t> sizes{40, 1, 13, 100, 46};
+  std::vector<std::uint32_t> partition_of;
+  for (std::uint32_t p = 0; p < sizes.size(); ++p)
+    partition_of.insert(partition_of.end(), sizes[p], p);
+  const PartitionedOrder order(7, sizes);
+  constexpr std::uint64_t kRange = 25;
+  std::vector<std::uint64_t> times_seen(partition_of.size());
+  for (std::uint64_t begin = 0; begin < 3 * partition_of.size(); begin += kRange) {
+    std::vector<std::vector<std::uint64_t>> found(sizes.size());
+    for (std::uint64_t position = begin; position < begin + kRange; ++position) {
+      const std::uint64_t sample = order.sample_at(position);
+      found[partition_of.at(sample)].push_back(sample);
+      EXPECT_EQ(times_seen[sample]++, position / partition_of.size());
+    }
+    for (std::uint32_t p = 0; p < sizes.size(); ++p) {
+      EXPECT_EQ(order.samples_in(p, begin, kRange), found[p]);
+      EXPECT_NEAR(static_cast<double>(found[p].size()),
+                  static_cast<double>(kRange * sizes[p]) / 200, 2);
+    }
+  }
+}
+
+TEST(PartitionedOrder, TakesLargeSetsAndLatePositions) {
+  constexpr std::uint64_t kSize = 1'000'000'000'000;
+  const PartitionedOrder order(1, {kSize, 3 * kSize});
+  EXPECT_EQ(order.count_in(0, 1000 * kSize, 400), 100U);
+  EXPECT_GE(order.samples_in(1, 1000 * kSize, 4).at(0), kSize);
+}
+
 }  // namespace sample_order_test
 }  // namespace paceline::core
