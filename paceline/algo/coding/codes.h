@@ -30,6 +30,8 @@ Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t straggl
 // result has the same bits whichever workers answered. More than s workers may be missing, as long
 // as every group has a survivor. This is the grouped code with m = 1 and equal groups.
 Made make_frc(Options& options, std::uint32_t workers, std::uint64_t seed);
+// The same code with given groups, of any sizes and loads. make_run_code() describes `assignment`.
+Made repetition_code(std::string spec, const std::vector<std::vector<std::uint32_t>>& assignment);
 
 // Makes a cyclic repetition code (Tandon et al. 2017) with as many partitions as workers. Each
 // worker computes s + 1 neighbouring partitions and sends one combination of them. The code's rows

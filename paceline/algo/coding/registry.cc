@@ -124,4 +124,34 @@ Result<RunCode> make_run_code(std::string_view spec, std::uint32_t workers, std:
   return code;
 }
 
+Result<std::uint32_t> repetition_stragglers(std::string_view spec) {
+  std::string linear(spec);
+  if (is_low_rank(spec)) {
+    const auto options = parse_low_rank(spec);
+    if (!options) return fail(options.error());
+    linear = options->inner;
+  }
+  const std::size_t colon = linear.find(':');
+  if (colon == std::string::npos || trim(linear.substr(0, colon)) != "frc") {
+    return fail(Code::InvalidArgument, cat("code '", spec, "' needs all partitions on each host"),
+                "use 'frc:s=1' or 'lowrank(frc:s=1)'");
+  }
+  Options options(spec, linear.substr(colon + 1), "frc:s=1");
+  const std::uint32_t stragglers = options.number("s", std::nullopt, 0, kMaxWorkers - 1);
+  options.expect("d", stragglers + 1);
+  return options.finish().map([&] { return stragglers; });
+}
+
+Result<RunCode> make_run_code(std::string_view spec,
+                              const std::vector<std::vector<std::uint32_t>>& assignment) {
+  const auto stragglers = repetition_stragglers(spec);
+  if (!stragglers) return fail(stragglers.error());
+  auto code = make_run_code(spec, *stragglers + 1, 0);  // This checks the low-rank options.
+  if (!code) return code;
+  auto linear = repetition_code(code->linear->spec(), assignment);
+  if (!linear) return fail(linear.error());
+  code->linear = std::move(*linear);
+  return code;
+}
+
 }  // namespace paceline::coding

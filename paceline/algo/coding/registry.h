@@ -7,6 +7,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "paceline/algo/coding/code.h"
 #include "paceline/algo/coding/low_rank_options.h"
@@ -48,5 +49,13 @@ struct RunCode {
 };
 // Accepts "ye_abbe:s=1,d=3" or "lowrank(ye_abbe:s=1,d=3),rank=auto". Fails as make_code() does.
 Result<RunCode> make_run_code(std::string_view spec, std::uint32_t workers, std::uint64_t seed);
+
+// Returns the s of "frc:s=1" or "lowrank(frc:s=1)". Any other code is an error.
+Result<std::uint32_t> repetition_stragglers(std::string_view spec);
+// Makes one of these two codes for partitioned data. `assignment` lists the ascending partitions of
+// each worker, and neighbours with the same list form a group. Fails unless each partition from 0
+// to the highest is in exactly one group.
+Result<RunCode> make_run_code(std::string_view spec,
+                              const std::vector<std::vector<std::uint32_t>>& assignment);
 
 }  // namespace paceline::coding

@@ -31,9 +31,9 @@ class Grouped final : public GradientCode {
   // The members of a group encode the group's sum with `inner`. If `inner` is null (m = 1), they
   // send the sum itself.
   Grouped(std::string spec, CodeShape shape, std::vector<std::vector<std::uint32_t>> groups,
+          std::vector<std::vector<std::uint32_t>> assignment,
           std::vector<std::vector<double>> encoding, std::unique_ptr<LinearCode> inner)
-      : GradientCode(std::move(spec), shape, grouped_assignment(groups, shape.load),
-                     std::move(encoding)),
+      : GradientCode(std::move(spec), shape, std::move(assignment), std::move(encoding)),
         groups_(std::move(groups)),
         inner_(std::move(inner)) {
     if (inner_) set_worst_amplification(std::max(1.0, inner_->worst_amplification()));
@@ -142,8 +142,38 @@ Made grouped_code(std::string spec, std::uint32_t workers, std::uint32_t straggl
   }
   const CodeShape shape{workers, static_cast<std::uint32_t>(groups.size()) * load, stragglers, load,
                         components};
-  return std::make_unique<Grouped>(std::move(spec), shape, std::move(groups), std::move(encoding),
-                                   std::move(inner));
+  return std::make_unique<Grouped>(std::move(spec), shape, groups, grouped_assignment(groups, load),
+                                   std::move(encoding), std::move(inner));
+}
+
+Made repetition_code(std::string spec, const std::vector<std::vector<std::uint32_t>>& assignment) {
+  const auto invalid = fail(Code::InvalidArgument, cat(spec, " has invalid groups"));
+  if (assignment.empty() || assignment.size() > kMaxWorkers) return invalid;
+  CodeShape shape{.workers = static_cast<std::uint32_t>(assignment.size())};
+  std::vector<std::vector<std::uint32_t>> groups;
+  std::vector<std::vector<double>> encoding;
+  std::vector<std::uint32_t> covered;
+  for (std::uint32_t worker = 0; worker < shape.workers; ++worker) {
+    const std::vector<std::uint32_t>& partitions = assignment[worker];
+    if (partitions.empty() || !std::ranges::is_sorted(partitions)) return invalid;
+    if (worker == 0 || partitions != assignment[worker - 1]) {
+      groups.emplace_back();
+      covered.insert(covered.end(), partitions.begin(), partitions.end());
+    }
+    groups.back().push_back(worker);
+    encoding.emplace_back(partitions.size(), 1);
+    shape.load = std::max(shape.load, static_cast<std::uint32_t>(partitions.size()));
+  }
+  shape.partitions = static_cast<std::uint32_t>(covered.size());
+  std::ranges::sort(covered);
+  for (std::uint32_t partition = 0; partition < shape.partitions; ++partition) {
+    if (covered[partition] != partition) return invalid;
+  }
+  shape.stragglers = shape.workers;
+  for (const auto& group : groups)
+    shape.stragglers = std::min(shape.stragglers, static_cast<std::uint32_t>(group.size() - 1));
+  return std::make_unique<Grouped>(std::move(spec), shape, std::move(groups), assignment,
+                                   std::move(encoding), nullptr);
 }
 
 }  // namespace paceline::coding
