@@ -85,6 +85,7 @@ nav:
       - Concepts:
           - explanation/synchronisation.md
           - explanation/gradient-codes.md
+          - explanation/partitioned-data.md
           - explanation/low-rank.md
           - explanation/quantization.md
           - explanation/determinism.md

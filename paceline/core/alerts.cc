@@ -1,6 +1,8 @@
 #include "paceline/core/alerts.h"
 
+#include <algorithm>
 #include <utility>
+#include <vector>
 
 #include "paceline/base/text.h"
 
@@ -30,6 +32,16 @@ void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, 
 
 std::string text_with_fix(const Alert& alert) {
   return alert.fix.empty() ? alert.text : cat(alert.text, ". ", alert.fix);
+}
+
+std::string name_partitions(std::span<const std::uint32_t> partitions) {
+  constexpr std::size_t kMaxNamed = 24;
+  std::vector<std::string> names;
+  for (const std::uint32_t partition : partitions.first(std::min(partitions.size(), kMaxNamed)))
+    names.push_back(cat(partition));
+  const std::size_t more = partitions.size() - names.size();
+  return cat(partitions.size() == 1 ? "partition " : "partitions ", join(names),
+             more > 0 ? cat(" and ", more, " more") : "");
 }
 
 }  // namespace paceline::core

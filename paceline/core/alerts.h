@@ -1,5 +1,7 @@
 #pragma once
 
+#include <cstdint>
+#include <span>
 #include <string>
 
 #include "paceline/core/outbox.h"
@@ -17,5 +19,8 @@ void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, 
 
 // Returns the alert's text, followed by its fix.
 std::string text_with_fix(const Alert& alert);
+
+// Returns "partition 2" or "partitions 2, 3". It abbreviates a long list.
+std::string name_partitions(std::span<const std::uint32_t> partitions);
 
 }  // namespace paceline::core

@@ -220,6 +220,13 @@ struct ModelStats {
   bool operator==(const ModelStats&) const = default;
 };
 
+// A partition of the training set.
+struct PartitionStats {
+  std::uint64_t samples = 0;
+  std::uint32_t copies = 0;  // Hosts that hold it, and have a worker in the run.
+  bool operator==(const PartitionStats&) const = default;
+};
+
 // A worker was late, and the run has gone on without it.
 struct Stall {
   WorkerId worker;
@@ -299,7 +306,8 @@ struct RunStats {
   double lr = 0;
   double train_loss = 0;  // A running mean of the workers' losses.
   std::vector<WorkerStats> workers;
-  std::vector<Duration> server_silence;  // [servers]
+  std::vector<PartitionStats> partitions;  // Empty unless the hosts share partitioned data.
+  std::vector<Duration> server_silence;    // [servers]
   std::vector<Failure> failures;
   std::vector<Difference> edits;  // Changes of the script at each resume (agreement.h). Bounded.
   std::vector<Alert> alerts;      // Bounded.

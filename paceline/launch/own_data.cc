@@ -148,8 +148,10 @@ std::string column_list(std::span<const std::string> columns, std::size_t width)
 }  // namespace
 
 std::vector<std::string> own_data_keys(const store::RunSpec::Data& data) {
-  const store::RunSpec::Data common{
-      .name = data.name, .path = data.path, .prepared = data.prepared};
+  const store::RunSpec::Data common{.name = data.name,
+                                    .path = data.path,
+                                    .partitions = data.partitions,
+                                    .prepared = data.prepared};
   const std::vector<store::KeyDoc> usual = store::config_keys({.data = common});
   std::vector<std::string> keys;
   auto other = usual.begin();

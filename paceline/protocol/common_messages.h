@@ -27,8 +27,11 @@ struct Coding {
   std::string spec;  // For coding::make_run_code(). Empty without a code.
   std::uint32_t workers = 0;
   std::uint64_t seed = 0;
-  // The code's workers, in rising order. If empty, they are 0 to workers - 1.
+  // [workers] The code's workers, in the code's order. If empty, they are 0 to workers - 1.
   std::vector<WorkerId> ranks = {};
+  // [workers] The ascending partitions of the data that each one computes. Neighbours with the same
+  // partitions form a group. If empty, each worker has all data, and the code cuts up each step.
+  std::vector<std::vector<std::uint32_t>> partitions = {};
   bool operator==(const Coding&) const = default;
 };
 

@@ -155,6 +155,15 @@ struct InFlight {
   bool operator==(const InFlight&) const = default;
 };
 
+// A partitioned training set is the concatenation of its partitions (ADR 32). Both lists are empty
+// if the set has one partition.
+struct DataPartitions {
+  std::vector<std::uint64_t> sizes = {};  // [partitions] Samples in each one, at least 1.
+  std::vector<std::uint32_t> held = {};   // The partitions that a worker can read, ascending.
+  bool operator==(const DataPartitions&) const = default;
+};
+inline constexpr std::uint32_t kMaxPartitions = 1024;
+
 // A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
 // first three fields.
 struct Join {
@@ -182,6 +191,7 @@ struct Join {
   Profile profile = {};
   std::optional<CommitMarker> cached = {};  // The newest weights that the worker has of this run.
   bool has_script_state = false;            // It answers FetchScriptState.
+  DataPartitions partitions = {};
   bool operator==(const Join&) const = default;
 };
 

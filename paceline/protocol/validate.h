@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <string_view>
 #include <type_traits>
 
@@ -142,7 +143,21 @@ inline std::string_view validate(const Coding& coding) {
   if (!coding.ranks.empty() && coding.ranks.size() != coding.workers) {
     return "a code whose ranks do not fit its workers";
   }
+  if (!coding.partitions.empty() && coding.partitions.size() != coding.workers) {
+    return "a code whose partitions do not fit its workers";
+  }
   return require(coding.workers < kMaxIndex, "a code for too many workers");
+}
+inline std::string_view validate(const DataPartitions& partitions) {
+  const auto& [sizes, held] = partitions;
+  const auto fits = [](std::uint64_t size) {
+    return size > 0 && size <= kMaxSamples / kMaxPartitions;
+  };
+  if (sizes.size() > kMaxPartitions) return "too many partitions";
+  if (!std::ranges::all_of(sizes, fits)) return "a partition that is empty or too large";
+  const bool ascends = std::ranges::adjacent_find(held, std::greater_equal{}) == held.end();
+  return require(ascends && (held.empty() || held.back() < sizes.size()),
+                 "held partitions that are unknown or out of order");
 }
 inline std::string_view validate(const Join& join) {
   return require(join.parameter_count <= kMaxFloats, "too many parameters");

@@ -398,7 +398,8 @@ int run_worker(const std::string& folder, std::uint32_t index,
           cat("the description of the model's inputs exceeds ", protocol::kMaxList, " bytes"),
           "use fewer columns, or a shorter text");
     }
-    core::ps::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs);
+    core::ps::ModelTrainer trainer(*parts->source, parts->dataset_size, parts->inputs,
+                                   parts->partitions);
     return work(process, trainer);
   });
 }

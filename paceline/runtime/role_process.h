@@ -34,6 +34,7 @@ struct WorkerParts {
   std::shared_ptr<core::GradientSource> source;
   std::uint64_t dataset_size = 0;  // training samples
   std::string inputs = {};         // how the model's inputs are made, for whoever loads it later
+  protocol::DataPartitions partitions = {};
 };
 int run_worker(const std::string& folder, std::uint32_t index,
                const std::function<Result<WorkerParts>(const store::RunSpec&)>& make);

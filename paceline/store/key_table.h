@@ -81,6 +81,10 @@ void each_key(C& config, const Visit& visit) {
                               Limits limits = {}) {
     visit(Key{name, doc, limits, false}, member);
   };
+  visit_data("data.partitions",
+             "Partitions of the training set. Paceline sets it for the data of `paceline "
+             "partition`. Set it yourself for your own C++ worker.",
+             data.partitions, {1, protocol::kMaxPartitions});
   visit_data("data.target", "The column to predict, or a .npy file with the targets.", data.target);
   visit_data("data.ignore", "Columns to leave out, separated by commas.", data.ignore);
   visit_data("data.numeric", "Columns to use as numbers, whatever they look like.", data.numeric);
@@ -127,7 +131,10 @@ void each_key(C& config, const Visit& visit) {
         train.samples);
   visit(Key{"train.epochs", "The budget in passes over the training set.", {0, 1e6, true}},
         train.epochs);
-  visit(Key{"train.batch_size", "Samples per worker and step.", {1, 1e6}}, train.batch_size);
+  visit(Key{"train.batch_size",
+            "Samples per worker and step. If hosts share partitioned data: per partition and step.",
+            {1, 1e6}},
+        train.batch_size);
   visit(Key{"train.target_accuracy",
             "Test accuracy, such as 0.88. The summary says when the run reached it.",
             {0, 1, true}},
@@ -228,7 +235,8 @@ void each_key(C& config, const Visit& visit) {
       Key{"cluster.min_machines", "Number of machines that the first step waits for.", {1, 65'536}},
       cluster.min_machines);
   visit(Key{"cluster.join_timeout",
-            "Seconds that machines wait for each other before the run begins.",
+            "Seconds that machines wait for each other before the run begins, and that a run waits "
+            "for a partition that no host holds.",
             {0, 1e6}},
         cluster.join_timeout);
   visit(Key{"cluster.accept_difference",

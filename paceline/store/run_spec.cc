@@ -639,6 +639,20 @@ std::string to_toml(const RunSpec& config) {
   return out;
 }
 
+namespace {
+
+// On partitioned data, BSP is the repetition code without stragglers.
+std::string code_of(const RunSpec& config) {
+  if (config.code.scheme != "none") return config.code.scheme;
+  return config.data.partitions > 1 && config.sync.policy == "bsp" ? "frc:s=0" : "";
+}
+
+}  // namespace
+
+bool RunSpec::splits_data() const {
+  return data.partitions > 1 && core::ps::is_repetition_code(code_of(*this));
+}
+
 core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   PACELINE_CHECK(config.train.samples.has_value(), "the configuration is completed");
   const RunSpec::Cluster& cluster = config.cluster;
@@ -669,7 +683,8 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   // The agent kills a silent server earlier, and the run goes on from the newest model.
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
-  if (config.code.scheme != "none") options.code = config.code.scheme;
+  options.data_partitions = config.data.partitions;
+  options.code = code_of(config);
   options.compression = config.sync.compression;
   options.takes_over = config.sync.take_over;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);

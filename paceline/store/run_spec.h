@@ -81,6 +81,7 @@ struct RunSpec {
   struct Data {
     std::string name = "fashion_mnist";
     std::string path;
+    std::uint32_t partitions = 1;  // Partitions of the training set (ADR 32).
     // The remaining members describe the user's own files. Lists are separated by commas.
     std::string target = {};
     std::string ignore = {};
@@ -167,6 +168,8 @@ struct RunSpec {
 
   bool is_script() const { return !model.script.empty(); }
   bool is_lockstep() const { return is_script() && sync.policy.empty(); }
+  // The data is partitioned, and the method lets a host hold only some partitions.
+  bool splits_data() const;
   core::Engine engine() const {
     return is_lockstep() ? core::Engine::Lockstep : core::Engine::ParameterServer;
   }

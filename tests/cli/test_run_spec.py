@@ -45,6 +45,7 @@ OTHERS |= {"cluster.min_machines"}  # With more than one machine the run would w
 OTHERS |= {"train.batch_size"}  # A script allows only 1.
 # A script has no table. tests/e2e/test_tables.py resumes one.
 OTHERS |= {"data.target", "data.validation_path", "data.validation_target", "data.prepared"}
+OTHERS |= {"data.partitions"}  # tests/e2e/test_partitioned_faults.py resumes partitioned data.
 OTHERS |= {"sync.exact", "sync.force_sharing"}  # They exclude merges.
 OTHERS |= {"train.patience", "model.init_from"}  # They are not for scripts. See tests/e2e/test_early_stopping.py.
 SHELL = {"PACELINE_PYTHON": "/bin/sh"}

@@ -1,9 +1,13 @@
 #include "paceline/parameter_server/coordinator/code_group.h"
 
 #include <algorithm>
+#include <numeric>
+#include <set>
 #include <utility>
 
 #include "paceline/base/check.h"
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -20,8 +24,14 @@ std::string without_redundancy(const std::string& spec) {
 
 }  // namespace
 
-CodeGroup::CodeGroup(const CoordinatorOptions& options, std::span<const WorkerId> workers) {
+CodeGroup::CodeGroup(const CoordinatorOptions& options, const PartitionHolders& holders,
+                     std::span<const WorkerId> workers)
+    : holders_(&holders) {
   PACELINE_CHECK(options.codes != nullptr, "a run with a code has the library of codes");
+  if (options.splits_data()) {
+    make_for_partitions(options, workers);
+    return;
+  }
   static constexpr WorkerId kNobodyYet[] = {{0}};
   if (workers.empty()) workers = kNobodyYet;
   workers = workers.first(std::min(workers.size(), kMaxCodeGroup));
@@ -44,13 +54,72 @@ bool CodeGroup::make(const CoordinatorOptions& options, const std::string& spec,
   return true;
 }
 
+void CodeGroup::make_for_partitions(const CoordinatorOptions& options,
+                                    std::span<const WorkerId> workers) {
+  workers = workers.first(std::min(workers.size(), kMaxCodeGroup));
+  std::vector<std::vector<std::uint32_t>> holdings;
+  for (const WorkerId worker : workers) holdings.push_back(holders_->of(worker));
+  protocol::Coding coding =
+      options.codes->place(options.code, holders_->sizes(), workers, holdings);
+  if (adopt(options, coding)) return;
+  std::vector<std::uint32_t> all(options.data_partitions);
+  std::iota(all.begin(), all.end(), 0U);
+  const bool is_made = adopt(options, {.spec = options.code, .workers = 1, .partitions = {all}});
+  PACELINE_CHECK(is_made, "the configuration's code was checked");
+}
+
+bool CodeGroup::adopt(const CoordinatorOptions& options, const protocol::Coding& coding) {
+  if (!options.splits_data() || coding.partitions.empty()) return false;
+  auto plan = options.codes->plan(coding);
+  if (!plan || (*plan)->partitions() != options.data_partitions) return false;
+  code_ = std::move(*plan);
+  coding_ = coding;
+  coding_.spec = code_->spec();
+  coding_.seed = options.seed;
+  workers_ = coding.ranks.empty() ? std::vector{WorkerId{0}} : coding.ranks;
+  return true;
+}
+
+bool CodeGroup::has(WorkerId worker) const {
+  const std::optional<std::uint32_t> slot = slot_in(coding_, worker);
+  return slot &&
+         (coding_.partitions.empty() || !holders_->lacks(worker, coding_.partitions[*slot]));
+}
+
+std::optional<std::string> CodeGroup::weakness(const CoordinatorOptions& options) const {
+  if (is_fallback_) {
+    return cat(options.code, " needs more than ", workers_.size(),
+               " workers. Until they join, the run trains without redundancy");
+  }
+  if (coding_.partitions.empty()) return std::nullopt;
+  const std::uint32_t wanted = options.codes->repetition_stragglers(options.code) + 1;
+  std::set<std::uint32_t> exposed;
+  for (const std::vector<std::uint32_t>& partitions : coding_.partitions) {
+    if (std::ranges::count(coding_.partitions, partitions) < wanted)
+      exposed.insert(partitions.begin(), partitions.end());
+  }
+  if (exposed.empty()) return std::nullopt;
+  return cat(options.code, " needs groups of ", wanted,
+             " workers with the same partitions. Fewer have ",
+             name_partitions(std::vector(exposed.begin(), exposed.end())),
+             ", so a straggler there may delay the run");
+}
+
 std::size_t CodeGroup::count_among(std::span<const WorkerId> available) const {
   return static_cast<std::size_t>(
       std::ranges::count_if(available, [&](WorkerId worker) { return has(worker); }));
 }
 
 bool CodeGroup::works_with(std::span<const WorkerId> available) const {
-  return count_among(available) + code_->stragglers() >= workers_.size();
+  if (coding_.partitions.empty())
+    return count_among(available) + code_->stragglers() >= workers_.size();
+  std::set<std::uint32_t> computed;
+  for (const WorkerId worker : available) {
+    if (!has(worker)) continue;
+    const std::vector<std::uint32_t>& partitions = coding_.partitions[*slot_in(coding_, worker)];
+    computed.insert(partitions.begin(), partitions.end());
+  }
+  return computed.size() == code_->partitions();
 }
 
 bool CodeGroup::is_worse_than(const CodeGroup& other, std::span<const WorkerId> available) const {

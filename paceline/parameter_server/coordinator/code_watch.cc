@@ -17,6 +17,7 @@ std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
   const bool has_stepped = std::exchange(version_, version) != version;
   if (expects_push) owed_at_ = out_.now();
   if (roster_.ready_count() == 0) return std::nullopt;
+  if (!strategy_.holders().missing(roster_.ready_workers()).empty()) return std::nullopt;
   std::vector<WorkerId> living = group_.workers();
   std::erase_if(
       living, [&](WorkerId id) { return !roster_.has(worker_node(id)) || roster_.has_ended(id); });
@@ -25,6 +26,7 @@ std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
   };
   const bool is_stuck = out_.now() - owed_at_ > options_.timeouts.workers;
   if (is_stuck || !group_.works_with(living)) {
+    if (options_.splits_data()) return regroup("the partitions go to other workers");
     return regroup(cat(group_.coding().spec, " of ", group_.workers().size(),
                        " workers has lost more than ", group_.code()->stragglers()));
   }
@@ -49,7 +51,7 @@ bool CodeWatch::could_grow() {
     return false;
   }
   is_examined_ = true;
-  return group_.is_worse_than({options_, ready_}, ready_);
+  return group_.is_worse_than(strategy_.group_of(ready_), ready_);
 }
 
 void CodeWatch::take_ranks(const std::vector<std::uint32_t>& ranks) {

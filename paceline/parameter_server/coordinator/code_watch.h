@@ -11,15 +11,17 @@ namespace paceline::core::ps {
 // Says when a run that trains needs another gradient code: it has lost more workers than the code
 // tolerates, or it could employ spare ones. The next coordinator makes that code.
 //
-// Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers.
+// Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers, unless a
+// partition of the data is missing. No code helps then, and PartitionWatch limits the wait.
 class CodeWatch {
  public:
   CodeWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-            const CodeGroup& group, Version version)
+            const Strategy& strategy, Version version)
       : options_(options),
         out_(out),
         roster_(roster),
-        group_(group),
+        strategy_(strategy),
+        group_(*strategy.group()),
         version_(version),
         owed_at_(out.now()) {}
 
@@ -35,6 +37,7 @@ class CodeWatch {
   const CoordinatorOptions& options_;
   Outbox& out_;
   const Roster& roster_;
+  const Strategy& strategy_;
   const CodeGroup& group_;
   Version version_;              // Of the model, at the last tick.
   Time owed_at_;                 // Last time at which a worker owed a push.

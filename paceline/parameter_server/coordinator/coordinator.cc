@@ -147,8 +147,7 @@ void Coordinator::follow(Startup::Outcome outcome) {
   training_.emplace(Training::Parts{options_, out_, roster_, strategy_, log_, evaluations_,
                                     checkpointer_, metrics_},
                     std::move(*state));
-  if (strategy_.group())
-    code_watch_.emplace(options_, out_, roster_, *strategy_.group(), stats().version);
+  if (strategy_.group()) code_watch_.emplace(options_, out_, roster_, strategy_, stats().version);
   training_->start(requested_);
 }
 
@@ -387,6 +386,7 @@ void Coordinator::on(const LeaseRenewed&) {
   if (startup_) startup_->postpone(lost);
   if (training_) training_->postpone(lost);
   if (code_watch_) code_watch_->postpone(lost);
+  partitions_.postpone(lost);
   if (shutdown_) shutdown_->postpone(lost);
 }
 
@@ -423,6 +423,7 @@ void Coordinator::tick() {
   } else {
     follow(startup_->tick(requested_));
   }
+  watch_partitions();
   if (code_watch_ && !training_->ending()) {
     if (const auto regroup = code_watch_->tick(training_->expects_push(), stats().version))
       return finish(*regroup);
@@ -430,6 +431,16 @@ void Coordinator::tick() {
   advance();
   if (is_finished_) return;
   if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
+}
+
+void Coordinator::watch_partitions() {
+  if (is_finished_ ||
+      (training_ ? training_->ending().has_value() : !startup_->awaits_partitions()))
+    return;
+  if (const std::optional<Stop> stop = partitions_.tick()) return end(*stop);
+  if (!checkpointer_.is_idle() || !partitions_.take_save_request() || !training_) return;
+  out_.log(Level::Warning, "the run saves a checkpoint before it waits");
+  training_->request_checkpoint();
 }
 
 void Coordinator::remove_silent() {
@@ -579,18 +590,6 @@ bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
   return false;
 }
 
-// The run must not begin with random weights if it should begin with those of another run.
-Status Coordinator::check_initial_model(const protocol::Join& join) const {
-  const auto& initial = options_.initial_model;
-  if (options_.history.resume) return {};
-  if (!initial) return fail(initial.error());
-  const Status same = *initial ? has_tensors(**initial, join.tensors) : Status{};
-  if (same) return {};
-  return fail(Code::InvalidArgument,
-              cat("the run of --init-from has another model: ", same.error().what),
-              "use the same model, or leave out --init-from");
-}
-
 void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   if (join.process_id == 0 || shutdown_)
     return;  // The worker learns of the end when the model is saved.
@@ -607,7 +606,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   }
   if (startup_ && startup_->defers(worker)) return recovery()->defer(worker, join);
   if (!roster_.has_model()) {
-    if (const Status usable = check_initial_model(join); !usable)
+    if (const Status usable = startup_ ? startup_->check_initial_model(join) : Status{}; !usable)
       return finish({exit_code_of(usable.error()), to_string(usable.error())});
     const std::uint64_t limit = roster_.max_shards(join);
     metrics_.stats().model.max_shards = limit;
@@ -618,6 +617,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   }
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
+  strategy_.holders().take(worker, join.partitions);
   if (admitted->replaces) {
     failures_.note(failure_of(worker_node(worker), FailureCause::Connection,
                               "it came back before it was missed"));

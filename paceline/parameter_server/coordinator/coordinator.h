@@ -9,6 +9,7 @@
 #include "paceline/core/hang_detector.h"
 #include "paceline/parameter_server/coordinator/best_model.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
+#include "paceline/parameter_server/coordinator/membership/partition_watch.h"
 #include "paceline/parameter_server/coordinator/restore.h"
 #include "paceline/parameter_server/coordinator/shutdown.h"
 #include "paceline/parameter_server/coordinator/slowdown_watch.h"
@@ -93,6 +94,7 @@ class Coordinator {
   bool is_current(WorkerId worker, Incarnation incarnation);
   Recovery* recovery() { return startup_ ? &startup_->recovery() : nullptr; }
   void tick();
+  void watch_partitions();
   void remove_silent();
   void worker_died(WorkerId worker, const ProcessDied& died);
   void end_if_no_worker_is_left();
@@ -101,7 +103,6 @@ class Coordinator {
   void lose_server(const std::string& why, Successor successor = Successor::Generation);
   bool is_ours(std::uint32_t server, const protocol::Register& message);
   void admit_deferred();
-  Status check_initial_model(const protocol::Join& join) const;
   void begin_move();
   void advance_move(const Input& input);
 
@@ -130,6 +131,7 @@ class Coordinator {
   Checkpointer checkpointer_;
   Admission admission_;
   SlowdownWatch slowdown_{options_, roster_.machines(), metrics_.stats()};
+  PartitionWatch partitions_{options_, out_, roster_, strategy_.holders(), metrics_.stats()};
 
   std::optional<Restore> restore_;             // until new servers have a model to begin with
   std::optional<Startup> startup_;             // until training begins

@@ -31,6 +31,12 @@ struct EvaluationOptions {
   bool keeps_best() const { return enabled && patience > 0; }
 };
 
+// Returns whether the code is frc or lowrank(frc), whatever its options are.
+inline bool is_repetition_code(std::string spec) {
+  std::erase(spec, ' ');
+  return spec.starts_with("frc") || spec.starts_with("lowrank(frc");
+}
+
 struct CoordinatorOptions {
   std::uint32_t workers = 1;  // Workers on this host, if `machines` is empty.
   std::uint32_t servers = 1;
@@ -55,6 +61,7 @@ struct CoordinatorOptions {
   // A gradient code with its options, or empty. The code is drawn from `seed`, for the workers that
   // the run has. With a code the policy is bsp, and the code says when a superstep is over.
   std::string code;
+  std::uint32_t data_partitions = 1;
   CheckpointOptions checkpoints;
   RunHistory history;
   // Weights of another run, with which this run begins. If null, a worker makes the first weights.
@@ -69,6 +76,8 @@ struct CoordinatorOptions {
   const Checkpoint* model_for_servers() const {
     return history.resume ? history.resume.get() : initial_model.value_or(nullptr).get();
   }
+  // A worker may hold only some partitions of the data (ADR 32).
+  bool splits_data() const { return data_partitions > 1 && is_repetition_code(code); }
   std::string_view unit() const {
     return stream_unit == StreamUnit::Batches ? "batches" : "samples";
   }

@@ -54,6 +54,11 @@ void Recovery::take(std::uint32_t server, const protocol::Register& message) {
   if (is_coded && message.coding != strategy_.group()->coding()) recode();
 }
 
+bool Recovery::knows_a_code() const {
+  return std::ranges::any_of(servers_,
+                             [](const auto& server) { return !server.coding.spec.empty(); });
+}
+
 // The caller has disowned the adopted workers, so the superstep under the old code is free again.
 void Recovery::recode() {
   recodes_ = true;

@@ -42,6 +42,7 @@ class Recovery {
   void take(std::uint32_t server, const protocol::Register& message);
   void take(const protocol::Decide& decide);
   void take(std::uint32_t server, const protocol::Held& held);
+  bool knows_a_code() const;  // A server has named the code with which it decodes.
   // These two need the Register of every server.
   bool have_servers_trained() const;  // Otherwise they wait for their first parameters.
   bool do_servers_disagree() const;   // No decision can bring their shards together.

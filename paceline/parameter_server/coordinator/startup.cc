@@ -22,6 +22,12 @@ Stop servers_disagree() {
 bool has_workers_for_code(const Strategy& strategy, const Roster& roster) {
   if (!strategy.group()) return false;
   const CodeGroup& group = *strategy.group();
+  if (!group.coding().partitions.empty()) {
+    // This code is that of the last coordinator. A spare worker may be the reason for a new one.
+    const auto is_spare = [&](WorkerId id) { return !roster.has_ended(id) && !group.has(id); };
+    return group.works_with(roster.ready_workers()) &&
+           std::ranges::none_of(roster.machines().present_workers(), is_spare);
+  }
   if (roster.ready_count() >= group.workers().size()) return true;
   const auto is_awaited_spare = [&](WorkerId id) {
     return roster.is_awaited(id) && !group.has(id);
@@ -74,7 +80,21 @@ void Startup::machines_changed(const Machines::Change& change) {
   }
 }
 
+// The run must not begin with random weights if it should begin with those of another run.
+Status Startup::check_initial_model(const protocol::Join& join) const {
+  const auto& initial = options_.initial_model;
+  if (options_.history.resume) return {};
+  if (!initial) return fail(initial.error());
+  const Status same = *initial ? has_tensors(**initial, join.tensors) : Status{};
+  if (same) return {};
+  return fail(Code::InvalidArgument,
+              cat("the run of --init-from has another model: ", same.error().what),
+              "use the same model, or leave out --init-from");
+}
+
 std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {
+  if (options_.history.term > 0 && !has_examined_servers_ && !recovery_.knows_a_code())
+    strategy_.adopt(message.coding);
   recovery_.take(server, message);
   if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
   if (std::exchange(has_examined_servers_, true)) return std::nullopt;
@@ -114,24 +134,30 @@ bool Startup::awaits_evaluator() const {
 }
 
 std::optional<Startup::Outcome> Startup::await_quorum() {
-  if (quorum_.is_met(out_, [&](WorkerId id) { return roster_.is_ready(id); })) return std::nullopt;
+  if (quorum_.is_met(out_, [&](WorkerId id) { return roster_.is_ready(id); })) {
+    // A later coordinator waits for partitions in Training, which can save the servers' model.
+    awaits_partitions_ = options_.history.term == 0 && lacks_partitions();
+    if (!awaits_partitions_) return std::nullopt;
+  }
   if (quorum_.failure()) return *quorum_.failure();
   return Waiting{};
 }
 
+bool Startup::lacks_partitions() const {
+  return !strategy_.holders().missing(roster_.ready_workers()).empty();
+}
+
 Startup::Outcome Startup::begin() {
   if (const std::vector<WorkerId> ready = roster_.ready_workers();
-      strategy_.group() && !ready.empty()) {
+      strategy_.group() && !ready.empty() && !lacks_partitions()) {
     const CodeGroup& group = *strategy_.group();
     const bool has_spare = !std::ranges::all_of(ready, [&](WorkerId id) { return group.has(id); });
-    if (!group.works_with(ready) || (has_spare && group.is_worse_than({options_, ready}, ready))) {
-      regroup({options_, ready});
+    if (!group.works_with(ready) ||
+        (has_spare && group.is_worse_than(strategy_.group_of(ready), ready))) {
+      regroup(strategy_.group_of(ready));
       return Waiting{};
     }
-    if (group.is_fallback()) {
-      out_.log(Level::Warning, cat(options_.code, " needs more than ", ready.size(),
-                                   " workers. Until they join, the run trains without redundancy"));
-    }
+    if (const auto warning = group.weakness(options_)) out_.log(Level::Warning, *warning);
   }
   if (recovery_.have_servers_trained() && !options_.history.resume &&
       recovery_.do_servers_disagree()) {

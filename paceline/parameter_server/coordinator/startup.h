@@ -39,6 +39,9 @@ class Startup {
 
   // The Join of this worker must wait for the servers, or for a worker of this host.
   bool defers(WorkerId worker) const;
+  // The first worker's model must fit the weights of --init-from.
+  Status check_initial_model(const protocol::Join& join) const;
+  bool awaits_partitions() const { return awaits_partitions_; }  // It waits for nothing else.
   void machines_changed(const Machines::Change& change);
   void postpone(Duration time);  // The coordinator was frozen for `time`.
 
@@ -52,7 +55,8 @@ class Startup {
   Outcome tick(const std::optional<Stop>& requested);
 
  private:
-  std::optional<Outcome> await_quorum();  // Null: the machines are there.
+  std::optional<Outcome> await_quorum();  // Null: the machines and their data are there.
+  bool lacks_partitions() const;
   std::optional<Stop> give_up_restored_run(const std::optional<Stop>& requested);
   bool awaits_evaluator() const;
   Outcome begin();
@@ -71,6 +75,7 @@ class Startup {
   Quorum quorum_{options_.quorum, roster_.machines()};
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
   bool has_examined_servers_ = false;
+  bool awaits_partitions_ = false;
   Time waits_since_{};
   Reminder reminder_;
 };

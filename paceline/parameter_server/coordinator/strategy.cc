@@ -9,18 +9,22 @@
 namespace paceline::core::ps {
 
 Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::SyncPolicy> policy)
-    : policy_(std::move(policy)) {
+    : options_(options), policy_(std::move(policy)) {
   PACELINE_CHECK(policy_ != nullptr, "a coordinator has a policy");
   if (!options.code.empty()) {
     // The code replaces the policy with its own BSP, so any other rule would be lost.
     PACELINE_CHECK(policy_->spec() == "bsp", "a gradient code goes with bsp");
-    regroup({options, Machines(options.machines, options.workers).present_workers()});
+    regroup(group_of(Machines(options.machines, options.workers).present_workers()));
   }
 }
 
 void Strategy::regroup(CodeGroup group) {
   group_ = std::move(group);
   policy_ = code()->make_policy();
+}
+
+void Strategy::adopt(const protocol::Coding& coding) {
+  if (group_ && group_->adopt(options_, coding)) policy_ = code()->make_policy();
 }
 
 std::uint64_t Strategy::planned_size(std::uint64_t whole, std::uint64_t left) const {

@@ -155,7 +155,7 @@ void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) 
 }
 
 void Training::compare_with_one_machine(const protocol::Update& update) {
-  if (update.weight == 0) return;
+  if (update.weight == 0 || options_.splits_data()) return;  // One machine makes the same steps.
   const bool has_whole_batches =
       !roster_.split().is_split() && (update.share < 1 || update.largest < update.weight);
   if (has_whole_batches && strategy_.policy().is_asynchronous()) {

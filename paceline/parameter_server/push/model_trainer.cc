@@ -10,10 +10,25 @@
 
 namespace paceline::core::ps {
 
-ModelTrainer::ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs)
+ModelTrainer::ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs,
+                           protocol::DataPartitions partitions)
     : source_(source),
-      info_{
-          .tensors = source.tensors(), .dataset_size = dataset_size, .inputs = std::move(inputs)} {}
+      info_{.tensors = source.tensors(),
+            .dataset_size = dataset_size,
+            .inputs = std::move(inputs),
+            .partitions = std::move(partitions)} {}
+
+Result<std::vector<std::uint64_t>> ModelTrainer::samples_of(const BatchRequest& batch) const {
+  const auto& [sizes, held] = info_.partitions;
+  const bool is_held = batch.partition ? std::ranges::binary_search(held, *batch.partition)
+                                       : held.size() == sizes.size();
+  if (!is_held) return fail(Code::InvalidArgument, "this worker lacks a partition of the batch");
+  const PartitionedOrder order(batch.seed, sizes.empty() ? std::vector{info_.dataset_size} : sizes);
+  if (batch.partition) return order.samples_in(*batch.partition, batch.begin, batch.count);
+  std::vector<std::uint64_t> samples(batch.count);
+  for (std::uint64_t i = 0; i < batch.count; ++i) samples[i] = order.sample_at(batch.begin + i);
+  return samples;
+}
 
 void ModelTrainer::initial_parameters(std::span<float> parameters) {
   source_.initial_parameters(parameters);
@@ -22,16 +37,17 @@ void ModelTrainer::initial_parameters(std::span<float> parameters) {
 Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                                                    ConstShards parameters, Shards gradient) {
   if (batch.cancelled) return fail(Code::Cancelled, "the gradient was cancelled");
-  // The seed depends on the position alone, so dropout is the same whoever computes the batch.
-  GradientTask task{.samples = std::vector<std::uint64_t>(batch.count),
+  auto samples = samples_of(batch);
+  if (!samples) return fail(samples.error());
+  // The seed depends on the samples alone, so dropout is the same whoever computes the batch.
+  Rng rng = Rng(batch.seed).stream("batch", batch.begin);
+  if (batch.partition) rng = rng.stream("partition", *batch.partition);
+  GradientTask task{.samples = std::move(*samples),
                     .parameters = {parameters.begin(), parameters.end()},
                     .gradient = {gradient.begin(), gradient.end()},
-                    .seed = Rng(batch.seed).stream("batch", batch.begin).next(),
+                    .seed = rng.next(),
                     .cancelled = &batch.cancelled,
                     .on_final = batch.on_final};
-  const SampleOrder order(batch.seed, info_.dataset_size);
-  for (std::uint64_t i = 0; i < batch.count; ++i)
-    task.samples[i] = order.sample_at(batch.begin + i);
   auto result = source_.gradient(task);
   if (!result) return fail(result.error());
   if (!result->is_finite) {

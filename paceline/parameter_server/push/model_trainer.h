@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <span>
 #include <string>
+#include <vector>
 
 #include "paceline/core/gradient_source.h"
 #include "paceline/parameter_server/push/trainer.h"
@@ -10,11 +11,12 @@
 namespace paceline::core::ps {
 
 // A Trainer for a model that only computes gradients: a LibTorch module, an Eigen network or the
-// simulator's objective. It finds the samples of a batch (SampleOrder). It never copies the model.
+// simulator's objective. It finds the samples of a batch (PartitionedOrder), and copies no model.
 class ModelTrainer final : public Trainer {
  public:
   // `source` outlives the trainer. `dataset_size` counts the training samples and is at least 1.
-  ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs = {});
+  ModelTrainer(GradientSource& source, std::uint64_t dataset_size, std::string inputs = {},
+               protocol::DataPartitions partitions = {});
 
   const TrainerInfo& info() const override { return info_; }
   void initial_parameters(std::span<float> parameters) override;
@@ -22,6 +24,8 @@ class ModelTrainer final : public Trainer {
                                        Shards gradient) override;
 
  private:
+  Result<std::vector<std::uint64_t>> samples_of(const BatchRequest& batch) const;
+
   GradientSource& source_;
   TrainerInfo info_;
 };

@@ -146,8 +146,8 @@ std::optional<std::uint32_t> slot_in(const protocol::Coding& coding, WorkerId wo
   if (coding.ranks.empty()) {
     return worker.value < coding.workers ? std::optional(worker.value) : std::nullopt;
   }
-  const auto found = std::ranges::lower_bound(coding.ranks, worker);
-  if (found == coding.ranks.end() || *found != worker) return std::nullopt;
+  const auto found = std::ranges::find(coding.ranks, worker);
+  if (found == coding.ranks.end()) return std::nullopt;
   return static_cast<std::uint32_t>(found - coding.ranks.begin());
 }
 

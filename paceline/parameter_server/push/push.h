@@ -44,7 +44,8 @@ struct EncoderOptions {
   std::vector<protocol::Shard> shards;  // In the order of the flat vector.
   std::vector<Tensor> tensors;
   protocol::Coding coding;
-  BufferPool* pool = nullptr;  // Must outlive the encoder.
+  BufferPool* pool = nullptr;                       // Must outlive the encoder.
+  std::vector<std::uint64_t> partition_sizes = {};  // See protocol::DataPartitions.
 };
 
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config);

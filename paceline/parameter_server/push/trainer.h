@@ -2,6 +2,7 @@
 
 #include <atomic>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
@@ -30,6 +31,7 @@ struct TrainerInfo {
   protocol::Profile profile = {};
   OwnMemory memory = {};  // Not sent.
   bool has_script_state = false;
+  protocol::DataPartitions partitions = {};
 
   std::uint64_t parameter_count() const { return float_count(tensors); }
 };
@@ -50,6 +52,8 @@ struct BatchRequest {
   OnFinal on_final = {};  // May be empty.
   // If set, receives the loss of a batch that fails because its gradient is not finite.
   float* failed_loss = nullptr;
+  // If set, the batch has only those samples of the range that are in this partition of the data.
+  std::optional<std::uint32_t> partition = {};
 };
 
 struct BatchResult {

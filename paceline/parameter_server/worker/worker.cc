@@ -119,7 +119,8 @@ void Worker::send_join() {
                            .in_flight = stay_ ? stay_->steps.in_flight() : protocol::InFlight{},
                            .profile = trainer.profile,
                            .cached = cached_.marker(),
-                           .has_script_state = trainer.has_script_state});
+                           .has_script_state = trainer.has_script_state,
+                           .partitions = trainer.partitions});
 }
 
 void Worker::from_coordinator(const protocol::Welcome& welcome) {
@@ -147,7 +148,8 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
                                         .shards = welcome.shards,
                                         .tensors = options_.trainer.tensors,
                                         .coding = welcome.coding,
-                                        .pool = &pool_},
+                                        .pool = &pool_,
+                                        .partition_sizes = options_.trainer.partitions.sizes},
                                        options_.codes);
   if (!encoder) return paceline::fail(encoder.error());
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.

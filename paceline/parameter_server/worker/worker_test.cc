@@ -347,6 +347,12 @@ class AskedCodes final : public CodeLibrary {
   Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding&) const override {
     return nullptr;
   }
+  std::uint32_t repetition_stragglers(const std::string&) const override { return 0; }
+  protocol::Coding place(const std::string&, std::span<const std::uint64_t>,
+                         std::span<const WorkerId>,
+                         std::span<const std::vector<std::uint32_t>>) const override {
+    return {};
+  }
   Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions&) const override {
     return std::make_shared<AskedEncoder>();
   }

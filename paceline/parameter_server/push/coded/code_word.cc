@@ -1,5 +1,6 @@
 #include "paceline/parameter_server/push/coded/code_word.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "paceline/algo/coding/encode.h"
@@ -65,8 +66,9 @@ class CodeWordMerger final : public PushMerger {
     for (const HeldPush* push : pushes) {
       const auto slot = slot_in(coding_, push->push.worker);
       if (!slot) return fail(Code::InvalidArgument, "told to apply the push of a spare worker");
-      survivors.push_back(*slot);
-      words.push_back(floats(push->payload));
+      const auto place = std::ranges::lower_bound(survivors, *slot);
+      words.insert(words.begin() + (place - survivors.begin()), floats(push->payload));
+      survivors.insert(place, *slot);
     }
     const auto decoding = code_->decoding_of(survivors);
     if (!decoding) return fail(decoding.error());

@@ -4,6 +4,7 @@
 #include <vector>
 
 #include "paceline/algo/coding/decomposed_word.h"
+#include "paceline/algo/coding/partition_groups.h"
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/coded/code_word.h"
@@ -14,6 +15,11 @@
 
 namespace paceline::core::ps::coded {
 namespace {
+
+Result<coding::RunCode> run_code_of(const protocol::Coding& coding) {
+  return coding.partitions.empty() ? coding::make_run_code(coding.spec, coding.workers, coding.seed)
+                                   : coding::make_run_code(coding.spec, coding.partitions);
+}
 
 // The server can rebuild the sum of each group by itself. A partition has `batch` samples.
 std::uint64_t first_rank(const coding::LowRankOptions& options, const coding::GradientCode& code,
@@ -94,9 +100,28 @@ class LibraryCode final : public GradientCode {
 class Library final : public CodeLibrary {
  public:
   Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const override {
-    auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+    auto code = run_code_of(coding);
     if (!code) return fail(code.error());
     return std::make_unique<LibraryCode>(std::move(*code), coding);
+  }
+
+  std::uint32_t repetition_stragglers(const std::string& spec) const override {
+    return coding::repetition_stragglers(spec).value_or(0);
+  }
+
+  protocol::Coding place(const std::string& spec, std::span<const std::uint64_t> sizes,
+                         std::span<const WorkerId> workers,
+                         std::span<const std::vector<std::uint32_t>> holdings) const override {
+    protocol::Coding coding{.spec = spec};
+    const auto groups = coding::group_by_partitions(sizes, holdings, repetition_stragglers(spec));
+    for (const coding::PartitionGroup& group : groups) {
+      for (const std::uint32_t member : group.workers) {
+        ++coding.workers;
+        coding.ranks.push_back(workers[member]);
+        coding.partitions.push_back(group.partitions);
+      }
+    }
+    return coding;
   }
 
   Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const override {
@@ -104,15 +129,19 @@ class Library final : public CodeLibrary {
     if (!slot_in(coding, options.worker)) {
       return fail(Code::InvalidArgument, cat("the run's code is of ", coding.workers, " workers"));
     }
-    const auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+    const auto code = run_code_of(coding);
     if (!code) return fail(code.error());
+    const std::uint32_t partitions = code->linear->shape().partitions;
+    if (!coding.partitions.empty() && partitions != options.partition_sizes.size()) {
+      return fail(Code::InvalidArgument, cat("the run's code is for ", partitions, " partitions"));
+    }
     return code->low_rank ? make_low_rank_maker(options, *code->linear)
                           : make_code_word_maker(options, *code->linear);
   }
 
   Result<std::unique_ptr<PushMerger>> merger(const protocol::Configure& configure) const override {
     const protocol::Coding& coding = configure.coding;
-    auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+    auto code = run_code_of(coding);
     if (!code) return fail(code.error());
     return code->low_rank ? make_low_rank_merger(configure, std::move(*code))
                           : make_code_word_merger(configure, std::move(code->linear));

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "paceline/algo/coding/encode.h"
 #include "paceline/algo/optim/mean.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
@@ -19,18 +20,48 @@ Partitions::Partitions(const EncoderOptions& options, const coding::GradientCode
   const auto encoding = code.encoding_of(slot);
   partitions_.assign(partitions.begin(), partitions.end());
   encoding_.assign(encoding.begin(), encoding.end());
+  if (!options.coding.partitions.empty()) data_.emplace(seed_, options.partition_sizes);
 }
 
-std::uint64_t Partitions::samples_of(std::size_t held, std::uint64_t count,
+std::uint64_t Partitions::samples_of(std::size_t held, protocol::Range step,
                                      std::uint64_t batch) const {
-  const std::uint64_t partition = partitions_[held];
-  return partition <= (count - 1) / batch ? std::min(batch, count - partition * batch) : 0;
+  const std::uint32_t partition = partitions_[held];
+  if (data_) return data_->count_in(partition, step.begin, step.count);
+  return partition <= (step.count - 1) / batch ? std::min(batch, step.count - partition * batch)
+                                               : 0;
+}
+
+BatchRequest Partitions::request_for(std::size_t held, const Compute& compute,
+                                     const std::atomic<bool>& cancelled) const {
+  const std::uint32_t partition = partitions_[held];
+  if (data_)
+    return {.seed = seed_,
+            .begin = compute.begin,
+            .count = compute.count,
+            .cancelled = cancelled,
+            .partition = partition};
+  return {seed_, compute.begin + partition * compute.batch,
+          samples_of(held, {compute.begin, compute.count}, compute.batch), cancelled};
 }
 
 std::uint32_t Partitions::with_samples(std::uint64_t count, std::uint64_t batch) const {
   std::uint32_t found = 0;
-  for (std::size_t h = 0; h < partitions_.size(); ++h) found += samples_of(h, count, batch) > 0;
+  for (std::size_t h = 0; h < partitions_.size(); ++h)
+    found += samples_of(h, {0, count}, batch) > 0;
   return found;
+}
+
+// Replaces all gradients so far by their weighted sum. One worker may compute a thousand partitions
+// of the data, and could not keep a gradient for each.
+void Partitions::fold_into(std::size_t held) {
+  const MutablePayload sum = pool_.take(size_of(gradients_[held]));
+  for (std::size_t s = 0; s < shards_.size(); ++s) {
+    coding::encode<float>(weights_, 1, of_shard(s),
+                          floats(sum).subspan(shards_[s].begin, shards_[s].count));
+  }
+  std::ranges::fill(gradients_, nullptr);
+  gradients_[held] = sum;
+  weights_[held] = 1;
 }
 
 GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
@@ -42,17 +73,18 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
   GradientComputed computed{.step = compute.step, .samples = compute.count};
   double loss = 0;
   std::uint64_t samples = 0;
+  constexpr std::size_t kMaxUnfolded = 4;
+  std::size_t unfolded = 0;
   for (std::size_t h = 0; h < partitions_.size() && !cancelled; ++h) {
-    const std::uint64_t size = samples_of(h, compute.count, compute.batch);
+    const std::uint64_t size = samples_of(h, {compute.begin, compute.count}, compute.batch);
     if (size == 0) continue;
     gradients_[h] = pool_.take(floats_of_all * sizeof(float));
     std::vector<std::span<float>> gradient;
     for (const protocol::Shard& shard : shards_) {
       gradient.push_back(floats(gradients_[h]).subspan(shard.begin, shard.count));
     }
-    const BatchRequest batch{seed_, compute.begin + partitions_[h] * compute.batch, size,
-                             cancelled};
-    const auto result = trainer.compute_gradient(batch, views_of(compute.parameters), gradient);
+    const auto result = trainer.compute_gradient(request_for(h, compute, cancelled),
+                                                 views_of(compute.parameters), gradient);
     if (cancelled) break;
     if (!result) {
       Error error = result.error();
@@ -72,6 +104,10 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
     for (std::uint32_t c = 0; c < components_; ++c) weights_[h * components_ + c] *= weight;
     loss += static_cast<double>(result->loss) * static_cast<double>(size);
     samples += size;
+    if (data_ && ++unfolded > kMaxUnfolded) {
+      fold_into(h);
+      unfolded = 1;
+    }
   }
   if (samples > 0) computed.loss = static_cast<float>(loss / static_cast<double>(samples));
   return computed;

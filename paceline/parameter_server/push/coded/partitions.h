@@ -2,16 +2,21 @@
 
 #include <atomic>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <vector>
 
 #include "paceline/algo/coding/code.h"
+#include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/push/push.h"
 
 namespace paceline::core::ps::coded {
 
 // Computes the gradients that a worker encodes: one for each of its partitions of a superstep. A
 // partition has `batch` samples. At the end of a run the last partitions have fewer, or none.
+//
+// With partitioned data, a partition of the superstep has its samples from that partition of the
+// data. It then has `batch` samples on average.
 class Partitions {
  public:
   Partitions(const EncoderOptions& options, const coding::GradientCode& code);
@@ -32,7 +37,10 @@ class Partitions {
   void forget() { gradients_.clear(); }
 
  private:
-  std::uint64_t samples_of(std::size_t held, std::uint64_t count, std::uint64_t batch) const;
+  std::uint64_t samples_of(std::size_t held, protocol::Range step, std::uint64_t batch) const;
+  BatchRequest request_for(std::size_t held, const Compute& compute,
+                           const std::atomic<bool>& cancelled) const;
+  void fold_into(std::size_t held);
 
   BufferPool& pool_;
   std::vector<protocol::Shard> shards_;
@@ -41,6 +49,8 @@ class Partitions {
   std::vector<double> encoding_;
   std::vector<double> weights_;
   std::uint64_t seed_;
+  std::optional<PartitionedOrder>
+      data_;  // Null unless the code's partitions are those of the data.
   std::vector<MutablePayload> gradients_;  // Null for a partition without samples.
 };
 

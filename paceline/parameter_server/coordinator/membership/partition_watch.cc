@@ -1,0 +1,84 @@
+#include "paceline/parameter_server/coordinator/membership/partition_watch.h"
+
+#include <algorithm>
+#include <set>
+
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+
+namespace paceline::core::ps {
+namespace {
+
+// A worker is away for a moment when it restarts, or looks for a new coordinator.
+constexpr Duration kLossCountsAfter = std::chrono::seconds(2);
+
+}  // namespace
+
+std::vector<PartitionStats> PartitionWatch::count_copies() const {
+  std::vector<std::set<const Machine*>> hosts(holders_.sizes().size());
+  for (const WorkerId worker : roster_.ready_workers()) {
+    for (const std::uint32_t partition : holders_.of(worker))
+      hosts[partition].insert(roster_.machines().of(worker));
+  }
+  std::vector<PartitionStats> partitions;
+  for (std::size_t p = 0; p < hosts.size(); ++p)
+    partitions.push_back({holders_.sizes()[p], static_cast<std::uint32_t>(hosts[p].size())});
+  return partitions;
+}
+
+std::optional<Stop> PartitionWatch::tick() {
+  const Time now = out_.now();
+  if (!std::exchange(has_ticked_, true)) confirmed_at_ = now;
+  std::vector<PartitionStats> counted = count_copies();
+  if (counted.empty()) return std::nullopt;
+  const auto has_kept_its_copies = [](const PartitionStats& is, const PartitionStats& was) {
+    return is.copies >= was.copies;
+  };
+  stats_.partitions.resize(counted.size());
+  const bool is_new_wait = missing_.empty() && !holders_.missing(roster_.ready_workers()).empty();
+  const bool is_loss =
+      is_new_wait || !std::ranges::equal(counted, stats_.partitions, has_kept_its_copies);
+  if (!is_loss || now - confirmed_at_ >= kLossCountsAfter) {
+    confirmed_at_ = now;
+    report(std::exchange(stats_.partitions, std::move(counted)));
+  }
+  if (missing_.empty() || now - missing_since_ < options_.quorum.timeout) return std::nullopt;
+  return Stop{ExitCode::Failed, cat("no host has brought ", name_partitions(missing_), " within ",
+                                    seconds_text(options_.quorum.timeout),
+                                    "; resume the run with that data. To wait longer, add --set "
+                                    "cluster.join_timeout=SECONDS")};
+}
+
+void PartitionWatch::report(const std::vector<PartitionStats>& before) {
+  std::vector<std::uint32_t> last_copies;
+  std::vector<std::uint32_t> missing;
+  for (std::uint32_t p = 0; p < before.size(); ++p) {
+    const std::uint32_t copies = stats_.partitions[p].copies;
+    if (copies == 1 && before[p].copies > 1) last_copies.push_back(p);
+    if (copies == 0) missing.push_back(p);
+  }
+  if (!last_copies.empty()) {
+    out_.log(Level::Warning, cat("only one host is left with ", name_partitions(last_copies),
+                                 ". If it stalls or fails, the run waits. Join another host with "
+                                 "that data"));
+  }
+  if (missing == missing_) return;
+  if (missing_.empty()) {
+    missing_since_ = out_.now();
+    wants_checkpoint_ = true;
+  }
+  const Duration left = options_.quorum.timeout - (out_.now() - missing_since_);
+  out_.log(Level::Warning,
+           missing.empty() ? "each partition has a host now, so the wait is over"
+                           : cat("no host of the run holds ", name_partitions(missing),
+                                 ". The run waits up to ", fixed(to_seconds(left), 0),
+                                 " s for a host that joins with that data (cluster.join_timeout)"));
+  missing_ = std::move(missing);
+}
+
+void PartitionWatch::postpone(Duration time) {
+  confirmed_at_ += time;
+  missing_since_ += time;
+}
+
+}  // namespace paceline::core::ps
