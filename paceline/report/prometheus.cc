@@ -133,7 +133,8 @@ void export_alerts(const Json& status, Exposition& out) {
   if (!field(status, "alerts").is_array()) return;
   // A series that exists before its first alert lets Prometheus see the rise.
   std::map<std::string, double> active;
-  for (const char* kind : {"silent", "lost", "loss", "checkpoint", "network"}) active[kind] = 0;
+  for (const char* kind : {"silent", "lost", "loss", "checkpoint", "network", "partition"})
+    active[kind] = 0;
   for (const Json& alert : list(status, "alerts"))
     active[text(alert, "kind")] += field(alert, "active") != false ? 1 : 0;
   out.family("alerts", "Alerts that are active now.");
@@ -173,6 +174,10 @@ std::string prometheus_text(const Json& status, std::optional<double> stale_seco
     out.family(exported.name, exported.help);
     out.sample(number(status, exported.field));
   }
+  out.family("partition_copies", "Hosts in the run that hold a partition of the data.");
+  std::size_t index = 0;
+  for (const Json& partition : list(status, "partitions"))
+    out.sample(number(partition, "copies"), label_text("partition", cat(index++)));
   export_alerts(status, out);
   export_workers(status, out);
   return out.text();

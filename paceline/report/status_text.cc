@@ -11,6 +11,7 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
 #include "paceline/report/frame.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
@@ -108,6 +109,19 @@ std::string speedup_words(const Json& status) {
   const auto speedup = number(status, "speedup");
   if (!speedup || list(status, "workers").size() < 2) return {};
   return cat("speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2), "x");
+}
+
+// The partitions with the fewest copies come first.
+std::string copies_words(const Json& status) {
+  std::map<std::uint64_t, std::vector<std::uint32_t>> by_copies;
+  std::uint32_t index = 0;
+  for (const Json& partition : list(status, "partitions"))
+    by_copies[whole_number(partition, "copies")].push_back(index++);
+  std::vector<std::string> parts;
+  for (const auto& [copies, partitions] : by_copies)
+    parts.push_back(
+        cat(copies, copies == 1 ? " copy of " : " copies of ", core::name_partitions(partitions)));
+  return join(parts, "; ");
 }
 
 // ---- machines ----
@@ -461,6 +475,7 @@ std::string status_report(const Json& status) {
   line("metrics", metrics);
   line("time", shares);
   line("advice", {text(status, "advice")});
+  line("data", {copies_words(status)});
   line("checkpoint", {saved ? cat(rough_duration(*saved), " ago") : ""});
   report += cat("\n", machines_table(status), workers_table(status));
   if (!list(status, "alerts").empty()) report += "\n";

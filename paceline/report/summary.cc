@@ -223,7 +223,7 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
   }
   const double alone = fastest * seconds;
   // Under a code a step has several batches, so a worker's steps do not show its speed.
-  if (alone <= 0 || config.code.scheme != "none") return std::nullopt;
+  if (alone <= 0 || config.code.scheme != "none" || config.splits_data()) return std::nullopt;
   return static_cast<double>(stats.samples.applied - stats.samples.before) / alone;
 }
 

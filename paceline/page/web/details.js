@@ -1,8 +1,9 @@
-// This file shows the end of the page: the code, the stalls, where the time goes, the events, the results and the configuration.
+// This file shows the end of the page: the partitions, the code, the stalls, where the time goes, the events, the results and the configuration.
 
 const EVENTS_SHOWN = 200;
 const STALLS_SHOWN = 5;
 const SUBSTITUTES_NAMED = 3;
+const PARTITIONS_NAMED = 24;
 const STALENESS_BARS = 40;
 const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
 
@@ -74,6 +75,22 @@ function codeOf(run, isCompared) {
     el("p", `The workers have pushed ${bytesText(pushed)} and pulled ${bytesText(pulled)}. That saves ${saved > 0 ? bytesText(saved) : "nothing"} of ${bytesText(pushed + pulled + saved)} in both directions.`),
     layers.length > 0 && tableOf(columns, layers),
   ];
+}
+
+// The partitions with the fewest copies come first.
+function partitionsOf(run, isCompared) {
+  const all = listOf(run.status.partitions).map((partition, index) => ({ ...partition, index }));
+  const rows = [...new Set(all.map(({ copies }) => copies))].sort((a, b) => a - b).map((copies) => all.filter((partition) => partition.copies === copies));
+  const columns = [
+    ["Partitions", (row) => row.slice(0, PARTITIONS_NAMED).map(({ index }) => index).join(", ") + (row.length > PARTITIONS_NAMED ? " and others" : "")],
+    ["Samples", (row) => countText(sum(row.map(({ samples }) => samples)))],
+    ["Living copies", ([{ copies }]) => (copies > 0 ? countText(copies) : "none")],
+  ];
+  return rows.length > 0 && [isCompared && el("h3", runName(run)), tableOf(columns, rows)];
+}
+
+function showPartitions({ runs }) {
+  section("partitions", "Partitioned data", null, runs.map((run) => partitionsOf(run, runs.length > 1)));
 }
 
 function showCode({ runs }) {

@@ -11,7 +11,7 @@ const parts = [new Curves(), laneWindow, new Machines()];
 
 function render() {
   for (const action of ["save", "stop"]) byId(action).hidden = !page.live || Boolean(page.trouble) || !page.actions.includes(action);
-  const painters = [showNotices, showSummary, showAlerts, ...parts.map((part) => part.show.bind(part)), showCode, showStalls, showTime, showEvents, showResults];
+  const painters = [showNotices, showSummary, showAlerts, ...parts.map((part) => part.show.bind(part)), showPartitions, showCode, showStalls, showTime, showEvents, showResults];
   for (const paint of painters) {
     try {
       paint(page);

@@ -10,7 +10,7 @@ const MODE_NAMES = new Map([
   ["alone", "One worker alone"], ["exact", "Synchronous data-parallel"], ["local", "Local SGD"],
 ]);
 
-const isGrave = (alert) => ["lost", "loss", "checkpoint"].includes(alert.kind);
+const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition"].includes(alert.kind);
 const isSilent = (run) => run.staleSeconds > SILENT_AFTER_SECONDS && run.status.phase === "training";
 
 // Returns the run's state as a word and a tone.

@@ -84,7 +84,9 @@ StatusAlert alert_of(const core::Failure& failure, double seconds, const core::R
 AlertLog::AlertLog(const Json& before) {
   for (const Json& each : list(before, "alerts")) {
     const std::string kind = text(each, "kind");
-    if (kind != "silent" && kind != "loss" && kind != "checkpoint" && kind != "network") continue;
+    if (kind != "silent" && kind != "loss" && kind != "checkpoint" && kind != "network" &&
+        kind != "partition")
+      continue;
     StatusAlert alert{.kind = kind,
                       .text = text(each, "text"),
                       .fix = text(each, "fix"),

@@ -219,6 +219,7 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
   watch_silence(now, frame.seconds, stats);
   watch_loss(frame);
   watch_checkpoints(frame.seconds, stats);
+  watch_partitions(frame.seconds, stats);
   frame.status = status_of(now, frame.seconds, stats, progress, hosts);
   watch_network(frame, stats);
   add_speed_points(frame, progress.step);
@@ -334,6 +335,9 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["checkpoints"] = stats.checkpoints.written;
   status["checkpoint_age_seconds"] = saved_ ? Json(seconds - *saved_) : Json();
   status["checkpoint_problem"] = stats.checkpoints.problem;
+  status["partitions"] = list_of(stats.partitions, [](const core::PartitionStats& partition) {
+    return Json{{"samples", partition.samples}, {"copies", partition.copies}};
+  });
   status["batching"] = field(start, "batching");
   status["workers"] = workers_json(now, stats, batch_samples, hosts);
   add_speed(status, stats, batch_samples);
@@ -510,6 +514,19 @@ void Observer::watch_checkpoints(double seconds, const core::RunStats& stats) {
                  .text = cat("the last checkpoint was not written: ", problem),
                  .fix = "Training continues, and the run tries again at the next checkpoint",
                  .at = seconds});
+}
+
+void Observer::watch_partitions(double seconds, const core::RunStats& stats) {
+  std::vector<std::uint32_t> missing;
+  for (std::uint32_t p = 0; p < stats.partitions.size(); ++p) {
+    if (stats.partitions[p].copies == 0) missing.push_back(p);
+  }
+  if (missing.empty()) return alerts_.clear("partition");
+  alerts_.raise(
+      {.kind = "partition",
+       .text = cat("the run waits, because no host holds ", core::name_partitions(missing)),
+       .fix = "Join a host that has this data",
+       .at = seconds});
 }
 
 // The network is the limit if the workers of other machines send for more than half of their time.

@@ -79,6 +79,7 @@ class Observer {
 
   void watch_silence(Time now, double seconds, const core::RunStats& stats);
   void watch_loss(const Frame& frame);
+  void watch_partitions(double seconds, const core::RunStats& stats);
   void watch_checkpoints(double seconds, const core::RunStats& stats);
   void watch_network(const Frame& frame, const core::RunStats& stats);
 
