@@ -75,6 +75,7 @@ struct HostSpec {
   // A reboot gives a machine a new agent, and so a new site. Such a site names the machine's first
   // one, and joins only after Hosts::reboot().
   std::optional<Site> reboot_of = {};
+  std::vector<std::uint32_t> partitions = {};  // Those of Scenario::partition_sizes that it holds.
 };
 
 // No packet gets from one host to the other one. The opposite direction needs its own cut.
@@ -98,6 +99,8 @@ struct Scenario {
   core::ps::CoordinatorOptions run;
   std::uint64_t parameter_count = 24;
   std::uint64_t dataset_size = 1000;
+  // Samples in each partition of the data, in a run with `hosts`. Empty means one partition.
+  std::vector<std::uint64_t> partition_sizes;
 
   std::vector<Speed> speeds;  // The last speed counts for all further workers.
   Duration step_floor{};

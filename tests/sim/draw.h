@@ -26,6 +26,10 @@ TestScenario draw_reboots(std::uint64_t seed);  // The same with add_reboots().
 TestScenario draw_freezes(std::uint64_t seed);
 // Draws a run under dssp or elastic_bsp in which hosts freeze or die, but never the master.
 TestScenario draw_stalls(std::uint64_t seed);
+// Draws a run under a repetition code whose hosts hold some partitions of the data. It has the
+// faults of draw_hosts() or of draw_reboots(), so a partition may be missing for a while, or for
+// good.
+TestScenario draw_partitioned(std::uint64_t seed);
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.
 void add_hosts(TestScenario& scenario, Duration length);

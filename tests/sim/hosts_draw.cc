@@ -201,6 +201,29 @@ TestScenario draw_run_on(decltype(add_hosts) add, std::uint64_t seed, Duration m
   return scenario;
 }
 
+// The machines hold equal parts in groups, or share a disk, or hold whatever they have got.
+void draw_holdings(TestScenario& scenario, Rng& rng, std::uint64_t stragglers) {
+  std::vector<HostSpec>& hosts = scenario.hosts;
+  const auto machines = static_cast<std::uint64_t>(
+      std::ranges::count_if(hosts, [](const HostSpec& host) { return !host.reboot_of; }));
+  const std::uint64_t groups = std::max<std::uint64_t>(machines / (stragglers + 1), 1);
+  const std::uint64_t layout = rng.below(4);
+  for (std::uint32_t partition = 0; partition < scenario.run.data_partitions; ++partition) {
+    const std::uint64_t keeper = rng.below(machines);
+    for (std::uint64_t site = 0; site < machines; ++site) {
+      const bool is_in_group = site % groups == partition % groups;
+      const bool has_got_it = site == keeper || rng.chance(1, 2);
+      if (layout == 0 || (layout == 1 ? has_got_it : is_in_group))
+        hosts[site].partitions.push_back(partition);
+    }
+  }
+  for (HostSpec& host : hosts) {
+    if (!host.reboot_of) continue;
+    const bool has_other_disk = rng.chance(1, 8);
+    host.partitions = hosts[has_other_disk ? rng.below(machines) : *host.reboot_of].partitions;
+  }
+}
+
 }  // namespace
 
 void add_hosts(TestScenario& scenario, Duration length) { HostsDrawer(scenario, length).draw(); }
@@ -298,6 +321,39 @@ TestScenario draw_stalls(std::uint64_t seed) {
   if (rng.chance(1, 2)) script.positions = 2 + rng.below(10);
   scenario.dataset_size = 100 * script.positions / script.epochs;
   run_as_script(scenario, std::move(script));
+  return scenario;
+}
+
+TestScenario draw_partitioned(std::uint64_t seed) {
+  Rng rng = Rng(seed).stream("partitioned data");
+  TestScenario scenario{{.seed = seed, .parameter_count = 12}};
+  core::ps::CoordinatorOptions& run = scenario.run;
+  run = draw_sound_workers(seed).run;
+  const bool has_reboots = rng.chance(1, 4);
+  const Duration length = seconds((has_reboots ? 40 : 5) + rng.below(20));
+  (has_reboots ? add_reboots : add_hosts)(scenario, length);
+  scenario.limit = std::chrono::minutes(30);
+
+  const std::uint64_t stragglers = rng.below(3);
+  run.code = cat("frc:s=", stragglers);
+  if (rng.chance(1, 4)) {
+    run.code = cat("lowrank(", run.code, ")");
+    scenario.tensors = {{12, 10}, {6, 1}};
+    scenario.parameter_count = 126;
+  }
+  run.data_partitions = static_cast<std::uint32_t>(2 + rng.below(8));
+  scenario.dataset_size = 0;
+  for (std::uint32_t partition = 0; partition < run.data_partitions; ++partition)
+    scenario.dataset_size += scenario.partition_sizes.emplace_back(1 + rng.below(40));
+  draw_holdings(scenario, rng, stragglers);
+
+  const auto steps = static_cast<std::int64_t>(8 + rng.below(25));
+  run.servers = static_cast<std::uint32_t>(1 + rng.below(2));
+  run.samples =
+      static_cast<std::uint64_t>(steps) * run.data_partitions * run.batch_size - rng.below(2);
+  run.checkpoints = {.every = seconds(rng.chance(1, 2) ? 10 : 0)};
+  run.evaluation = {.enabled = rng.chance(1, 4)};
+  scenario.speeds = {{.step = 2 * length / steps / run.data_partitions, .jitter = 0.2}};
   return scenario;
 }
 

@@ -46,7 +46,7 @@ PACELINE_STRUCT(core::ps::EvaluationOptions, enabled, every_samples, target_accu
                 stop_at_target)
 PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, stream_unit,
                 batch_size, optimizer, lr, lr_scale, momentum_scale, schedule, evaluation, timeouts,
-                quorum, code, checkpoints, compression, takes_over)
+                quorum, code, data_partitions, checkpoints, compression, takes_over)
 PACELINE_STRUCT(core::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
                 must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
 PACELINE_STRUCT(core::agent::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,
@@ -63,16 +63,17 @@ PACELINE_STRUCT(NetworkOptions, latency, jitter, bytes_per_second, loss, duplica
 PACELINE_STRUCT(LinkOptions, latency, bytes_per_second, slow)
 PACELINE_STRUCT(Cut, from, to, both_ways, begin, end)
 PACELINE_STRUCT(Fault, kind, node, step, at, restart_after, length, peer)
-PACELINE_STRUCT(HostSpec, workers, is_reachable, joins, link, reboot_of)
+PACELINE_STRUCT(HostSpec, workers, is_reachable, joins, link, reboot_of, partitions)
 PACELINE_STRUCT(HostCut, from, to, begin, end)
 PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
 PACELINE_STRUCT(BadWorker, worker, from, steps, factor)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, timeout, epochs, max_steps, breaks_after, optimizer, lr,
                 positions)
-PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size, script,
-                speeds, step_floor, evaluation, retry, give_up, start_within, start_at, hosts,
-                host_cuts, host_faults, agent_faults, agent, network, cuts, faults, bad_worker,
-                calm_from, reports_deaths, torn, may_fail, longest_step, limit, max_norm)
+PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size,
+                partition_sizes, script, speeds, step_floor, evaluation, retry, give_up,
+                start_within, start_at, hosts, host_cuts, host_faults, agent_faults, agent, network,
+                cuts, faults, bad_worker, calm_from, reports_deaths, torn, may_fail, longest_step,
+                limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)

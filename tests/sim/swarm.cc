@@ -8,6 +8,7 @@
 //   paceline-swarm --reboots --seeds 1-2000     reboots hosts whose scripts start slowly
 //   paceline-swarm --freezes --seeds 1-2000     freezes as many hosts as a gradient code tolerates
 //   paceline-swarm --stalls --seeds 1-2000      freezes hosts under dssp and elastic_bsp
+//   paceline-swarm --partitions --seeds 1-2000  gives each host only some partitions of the data
 //   paceline-swarm --rough --seeds 1-20000      runs lockstep with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times heterogeneous hosts (lockstep/fleet.h)
 //   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
@@ -54,7 +55,7 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
       arguments.verbose = true;
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
                words[i] == "--fleets" || words[i] == "--long-fleets" || words[i] == "--reboots" ||
-               words[i] == "--freezes" || words[i] == "--stalls") {
+               words[i] == "--freezes" || words[i] == "--stalls" || words[i] == "--partitions") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -145,6 +146,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--reboots") return {.lockstep = lockstep::draw_reboots(seed)};
   if (arguments.kind == "--freezes") return {.ps = draw_freezes(seed)};
   if (arguments.kind == "--stalls") return {.ps = draw_stalls(seed)};
+  if (arguments.kind == "--partitions") return {.ps = draw_partitioned(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--long-fleets") return {.lockstep = lockstep::draw_long_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
@@ -215,7 +217,7 @@ int main(int argc, char** argv) {
     std::fprintf(stderr,
                  "usage: paceline-swarm "
                  "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--stalls|--rough|--fleets|"
-                 "--long-fleets] "
+                 "--long-fleets|--partitions] "
                  "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }

@@ -72,8 +72,12 @@ void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
   coordinator_ = &inner;
 }
 
-std::unique_ptr<core::ps::Trainer> Cluster::make_trainer(Pid) {
-  return std::make_unique<core::ps::ModelTrainer>(source_, scenario_.dataset_size);
+std::unique_ptr<core::ps::Trainer> Cluster::make_trainer(Pid pid) {
+  protocol::DataPartitions partitions{.sizes = scenario_.partition_sizes};
+  if (!partitions.sizes.empty())
+    partitions.held = scenario_.hosts[topology_.site_of(pid)].partitions;
+  return std::make_unique<core::ps::ModelTrainer>(source_, scenario_.dataset_size, "",
+                                                  std::move(partitions));
 }
 
 void Cluster::start_worker(Pid pid, bool caches_model) {

@@ -34,7 +34,9 @@ const core::ps::Server& server_of(const TestProcess& process) {
 }  // namespace
 
 CheckedCode::CheckedCode(const protocol::Coding& coding) : ranks(coding.ranks) {
-  auto code = coding::make_run_code(coding.spec, coding.workers, coding.seed);
+  auto code = coding.partitions.empty()
+                  ? coding::make_run_code(coding.spec, coding.workers, coding.seed)
+                  : coding::make_run_code(coding.spec, coding.partitions);
   PACELINE_CHECK(code.has_value(), "a run names a code that can be made");
   linear = std::move(code->linear);
 }
@@ -283,7 +285,11 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     }
     return {};
   }
-  if (std::exchange(seen_decisions_, coordinator.decisions()) != coordinator.decisions()) {
+  // The wait for a partition has a deadline of its own. The run's end shows whether it was needed.
+  const bool lacks_data =
+      std::ranges::count(coordinator.stats().partitions, 0U, &core::PartitionStats::copies) > 0;
+  if (std::exchange(seen_decisions_, coordinator.decisions()) != coordinator.decisions() ||
+      lacks_data) {
     progressed_ = now;
   }
   Time calm = scenario_.calm_from == std::chrono::hours(24) ? Time{} : scenario_.calm_from;
@@ -325,7 +331,9 @@ std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid 
     const core::WorkerStats& worker = stats.workers[process.node.index];
     // A short epoch may have no samples left for the last workers.
     const bool is_drained = !has_free && worker.state == core::WorkerStats::State::Done;
-    if (is_drained) process.progressed = now;
+    const bool is_spare =
+        !scenario_.partition_sizes.empty() && worker.state == core::WorkerStats::State::Idle;
+    if (is_drained || is_spare || lacks_data) process.progressed = now;
     if (has_free && now - std::max(process.progressed, calm) > wait) {
       return cat("invariant 5: ", to_string(process.node), " computes nothing since ",
                  to_seconds(process.progressed), " s");

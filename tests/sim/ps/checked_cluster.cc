@@ -1,5 +1,6 @@
 #include <algorithm>
 #include <functional>
+#include <set>
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/workers.h"
@@ -57,6 +58,32 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (result_.events > kMaxEvents) fail("invariant 5: it runs, and does not end");
     fail(audit_.check_progress(coordinator(), coordinator_pid_, ended_));
     if (test_.longest_step) check_pace(coordinator().stats());
+    if (!ended_ && has_lost_a_partition()) test_.may_fail = true;
+  }
+
+  bool has_lost_a_partition() const {
+    if (test_.partition_sizes.empty() || world_.now() <= test_.hosts_calm_from()) return false;
+    std::set<std::uint32_t> held;
+    for (Site site = 0; site < test_.sites(); ++site) {
+      const std::vector<std::uint32_t>& partitions = test_.hosts[site].partitions;
+      if (hosts_.runs(site)) held.insert(partitions.begin(), partitions.end());
+    }
+    return held.size() < test_.partition_sizes.size();
+  }
+
+  // A trainer refuses a partition that it lacks, so an error counts as well.
+  void check_holdings(Pid pid, const std::vector<std::uint64_t>& samples,
+                      const std::string& error) {
+    if (test_.partition_sizes.empty()) return;
+    if (!error.empty()) fail(cat("invariant 19: ", error));
+    const std::vector<std::uint32_t>& held = test_.hosts[topology_.site_of(pid)].partitions;
+    for (const std::uint64_t sample : samples) {
+      std::uint32_t partition = 0;
+      for (std::uint64_t rest = sample; rest >= test_.partition_sizes.at(partition); ++partition)
+        rest -= test_.partition_sizes[partition];
+      if (std::ranges::count(held, partition) == 0)
+        fail(cat("invariant 19: ", to_string(node_of(pid)), " does not hold sample ", sample));
+    }
   }
 
   void check_pace(const core::RunStats& stats) {
@@ -268,6 +295,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       scaled_.set_factor(is_bad ? bad->factor : 1);
     }
     core::GradientComputed computed = Cluster::compute_gradient(pid);
+    check_holdings(pid, scaled_.take_samples(), computed.error);
     if (!computed.parts.empty()) process.made = computed;
     return computed;
   }

@@ -178,6 +178,10 @@ class UpdateChecker {
   void go_back_to(const Moment& then);
   std::string let_go_on(WorkerId worker, const protocol::InFlight& in_flight);
   std::uint64_t unit() const { return scenario_.script ? scenario_.script->positions : 1; }
+  // A new code may have other supersteps, unless the data's partitions decide their size.
+  bool may_have_rest() const {
+    return is_recoded_ && had_takeover_ && scenario_.partition_sizes.empty();
+  }
   bool has_rate(const protocol::Update& update, double usual) const;
   std::string check_part(const protocol::Update& update) const;
   std::string check_rate(const protocol::Update& update) const;

@@ -56,6 +56,7 @@ Result<core::GradientResult> LayeredQuadratic::gradient(const core::GradientTask
 }
 
 Result<core::GradientResult> ScaledSource::gradient(const core::GradientTask& task) {
+  samples_.insert(samples_.end(), task.samples.begin(), task.samples.end());
   auto result = source_.gradient(task);
   if (!result || factor_ == 1) return result;
   for (const std::span<float> shard : task.gradient) {

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <span>
+#include <utility>
 #include <vector>
 
 #include "paceline/sim/quadratic.h"
@@ -30,6 +31,8 @@ class ScaledSource final : public core::GradientSource {
  public:
   explicit ScaledSource(core::GradientSource& source) : source_(source) {}
   void set_factor(float factor) { factor_ = factor; }
+  // Returns the samples of all gradients since the last call.
+  std::vector<std::uint64_t> take_samples() { return std::exchange(samples_, {}); }
 
   std::uint64_t parameter_count() const override { return source_.parameter_count(); }
   std::vector<Tensor> tensors() const override { return source_.tensors(); }
@@ -39,6 +42,7 @@ class ScaledSource final : public core::GradientSource {
  private:
   core::GradientSource& source_;
   float factor_ = 1;
+  std::vector<std::uint64_t> samples_;
 };
 
 }  // namespace paceline::sim

@@ -112,7 +112,9 @@ std::string SyncChecker::check_quorum(const core::ps::DecisionLine& line) {
 }
 
 bool SyncChecker::can_decode(const std::set<PushId>& pushes) const {
-  return code_->linear->can_decode(code_->slots_of({pushes.begin(), pushes.end()}));
+  std::vector<std::uint32_t> slots = code_->slots_of({pushes.begin(), pushes.end()});
+  std::ranges::sort(slots);
+  return code_->linear->can_decode(slots);
 }
 
 // A superstep closes with the push that makes it decodable. The late workers are cancelled.

@@ -157,7 +157,7 @@ std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Le
   if (step.superstep.count == 0) {
     step.superstep = {samples_, std::min(partitions * batch, scenario_.run.samples - samples_)};
     // The rest of a superstep of the former code is a superstep of its own.
-    if (is_recoded_ && had_takeover_ && !ranges.empty())
+    if (may_have_rest() && !ranges.empty())
       step.superstep.count = std::min(step.superstep.count, ranges.front().count);
   }
   const bool is_same = ranges == std::vector{step.superstep};
@@ -527,7 +527,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("invariant 2: a share of ", share, " is backdated as ", backdating.share);
   if (unit() > 1 && !is_own_step) return check_part(update);
-  const bool may_be_rest = code_ && is_recoded_ && had_takeover_;
+  const bool may_be_rest = code_ && may_have_rest();
   const std::uint64_t whole =
       scenario_.run.batch_size * unit() *
       (may_be_rest ? code_->linear->shape().partitions : scenario_.run.workers);
@@ -574,7 +574,9 @@ std::string UpdateChecker::check_part(const protocol::Update& update) const {
 
 // Repeats the server's arithmetic, one number at a time.
 std::string UpdateChecker::decode(const protocol::Update& update, std::vector<float>& mean) {
-  const auto weights = code_->linear->decoding_of(code_->slots_of(update.pushes));
+  std::vector<PushId> pushes = update.pushes;
+  std::ranges::sort(pushes, {}, [&](const PushId& push) { return code_->slots_of({push}); });
+  const auto weights = code_->linear->decoding_of(code_->slots_of(pushes));
   if (!weights) return cat("invariant 7: ", to_string(weights.error()));
   if (is_low_rank_) return {};
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
@@ -585,10 +587,10 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
       double value = 0;  // The server rounds this sum once.
       float plain = 0;   // If all weights are 1, it rounds after each term.
       bool is_plain = true;
-      for (std::size_t p = 0; p < update.pushes.size(); ++p) {
+      for (std::size_t p = 0; p < pushes.size(); ++p) {
         const double weight = (*weights)->at(i / length, p);
         if (weight == 0) continue;
-        const float term = floats(steps_.at(update.pushes[p]).gradient[s])[i % length];
+        const float term = floats(steps_.at(pushes[p]).gradient[s])[i % length];
         value += weight * static_cast<double>(term);
         plain += term;
         is_plain = is_plain && weight == 1;
@@ -604,7 +606,9 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
 std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector<float>& mean) {
   const Step& step = steps_.at(update.pushes.front());
   const std::vector<float> parameters = views_.to_view(step.version, versions_.at(step.version));
-  const core::SampleOrder order(scenario_.run.seed, scenario_.dataset_size);
+  const std::vector<std::uint64_t>& sizes = scenario_.partition_sizes;
+  const core::PartitionedOrder order(scenario_.run.seed,
+                                     sizes.empty() ? std::vector{scenario_.dataset_size} : sizes);
   std::vector<double> sum(parameters.size());
   double size = 0;
   const std::uint64_t end = step.superstep.begin + step.superstep.count;
