@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <map>
 #include <numeric>
+#include <tuple>
 #include <utility>
 
 namespace paceline::coding {
@@ -35,7 +36,8 @@ std::vector<Team> form_teams(std::span<const std::vector<std::uint32_t>> holding
 }
 
 // Partitions with few holders choose first, and then large ones. A full team is preferred, because
-// a smaller one tolerates fewer stragglers.
+// a smaller one tolerates fewer stragglers. Of two short teams, the one with fewer holdings takes
+// the partition, so that the other can reinforce it.
 void deal_partitions(std::span<const std::uint64_t> sizes, std::size_t team_size,
                      std::vector<Team>& teams) {
   std::vector<std::vector<Team*>> holders(sizes.size());
@@ -48,7 +50,8 @@ void deal_partitions(std::span<const std::uint64_t> sizes, std::size_t team_size
     return std::pair(holders[a].size(), sizes[b]) < std::pair(holders[b].size(), sizes[a]);
   });
   const auto cost = [&](const Team* team) {
-    return std::pair(team_size - std::min(team_size, team->group.workers.size()), team->samples);
+    const std::size_t lacking = team_size - std::min(team_size, team->group.workers.size());
+    return std::tuple(lacking, lacking > 0 ? team->held.size() : 0, team->samples);
   };
   for (const std::uint32_t partition : order) {
     if (holders[partition].empty()) continue;

@@ -30,6 +30,8 @@ TEST(PartitionGroups, DivideASharedDiskBySizeAndSeparateNeighbours) {
 TEST(PartitionGroups, EmployAWorkerWithAllDataWhereItHelps) {
   const Lists pairs{{0, 1}, {0, 1}, {2, 3}, {2, 3}, {0, 1, 2, 3}};
   EXPECT_EQ(groups_of(pairs, 1), (Groups{{{0, 1, 4}, {0, 1}}, {{2, 3}, {2, 3}}}));
+  const Lists sent_by_first{{0, 1, 2, 3}, {2, 3}, {0, 1}, {2, 3}};
+  EXPECT_EQ(groups_of(sent_by_first, 1), (Groups{{{0, 2}, {0, 1}}, {{1, 3}, {2, 3}}}));
   const Lists lost_pair{{0, 1}, {0, 1}, {0, 1, 2, 3}};
   EXPECT_EQ(groups_of(lost_pair, 1), (Groups{{{0, 1}, {0, 1}}, {{2}, {2, 3}}}));
 }
