@@ -259,6 +259,11 @@ void alert_once(RunStats& stats, Outbox& out, WorkerId worker, std::string text,
 Status check_inputs(const protocol::Join& own, const std::string& of_run) {
   const std::string inputs(own.inputs.begin(), own.inputs.end());
   if (inputs == of_run) return {};
+  if (std::max(inputs.size(), of_run.size()) > kLongestValue) {
+    return differs("its data set differs from the run's",
+                   "use the data and the worker program that the run began with. A folder of "
+                   "partitions needs the run's manifest.json");
+  }
   return differs(cat("its data differs from the run's: it has '", shown(inputs),
                      "', and the run has '", shown(of_run), "'"),
                  "use the data and the worker program that the run began with");
