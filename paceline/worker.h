@@ -43,6 +43,13 @@ struct TensorInfo {
   std::vector<std::uint64_t> shape;
 };
 
+// A training set that is spread over the hosts. It is the concatenation of its partitions, so the
+// samples of partition k begin at sizes[0] + ... + sizes[k - 1].
+struct Partitions {
+  std::vector<std::uint64_t> sizes;  // Samples of each partition. The same on all hosts.
+  std::vector<std::uint32_t> held;   // Indices of the partitions that this host has, ascending.
+};
+
 // A model with its data. Paceline calls its functions from one thread at a time.
 struct Model {
   std::vector<float> parameters;  // Initial values. The run takes those of one worker.
@@ -59,6 +66,9 @@ struct Model {
   // Optional: a description of the data, such as its checksum. The saved model keeps this text, and
   // the run refuses a worker or a resume whose text differs.
   std::string inputs = {};
+  // Optional: lets a host have only a part of the data. The sizes add up to `samples`, and their
+  // number is data.partitions. Each Batch then has samples of the held partitions only.
+  Partitions partitions = {};
 };
 
 // Runs this process as a worker or as the evaluator, and returns its exit code. It calls `make`

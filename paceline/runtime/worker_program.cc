@@ -2,14 +2,17 @@
 
 #include <cstdint>
 #include <iostream>
+#include <numeric>
 #include <optional>
 #include <span>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "paceline/base/text.h"
 #include "paceline/os/self.h"
+#include "paceline/protocol/validate.h"
 
 namespace paceline::runtime {
 namespace {
@@ -33,6 +36,25 @@ Make with_arguments(const Make& make, std::span<const std::string> arguments) {
   };
 }
 
+// The coordinator would drop such a worker's message as invalid, and name no reason.
+Result<WorkerParts> with_valid_partitions(WorkerParts parts) {
+  const auto& [sizes, held] = parts.partitions;
+  if (sizes.empty() && held.empty()) return parts;
+  const auto wrong = [](std::string what, std::string fix) {
+    return fail(Code::InvalidArgument, std::move(what), std::move(fix));
+  };
+  if (const std::string_view fault = protocol::validate(parts.partitions); !fault.empty()) {
+    return wrong(cat("the model's `partitions` has ", fault),
+                 cat("give at most ", protocol::kMaxPartitions,
+                     " positive sizes, and the held indices from 0 in ascending order"));
+  }
+  if (held.empty()) return wrong("this host holds no partition", "check --data, and `held`");
+  const std::uint64_t sum = std::reduce(sizes.begin(), sizes.end());
+  if (sum == parts.dataset_size) return parts;
+  return wrong(cat("the partitions have ", sum, " samples, but `samples` is ", parts.dataset_size),
+               "count all partitions in both, also those of other hosts");
+}
+
 }  // namespace
 
 int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
@@ -46,8 +68,10 @@ int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
   if (has_folder && words.size() >= 3 && words[1] == "--index") {
     const std::optional<std::uint64_t> index = parse_uint(words[2]);
     if (index && *index <= ~std::uint32_t{0}) {
-      return run_worker(words[0], static_cast<std::uint32_t>(*index),
-                        with_arguments(program.make_worker, std::span(words).subspan(3)));
+      const auto make = with_arguments(program.make_worker, std::span(words).subspan(3));
+      return run_worker(words[0], static_cast<std::uint32_t>(*index), [&](const auto& config) {
+        return make(config).and_then(with_valid_partitions);
+      });
     }
   }
   const bool asked = words.size() == 1 && words[0] == "--help";

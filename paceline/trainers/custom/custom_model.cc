@@ -98,7 +98,9 @@ runtime::WorkerProgram program_of(const std::function<Model(const RunInfo&)>& ma
   };
   const auto make_worker = [=](const store::RunSpec& config) {
     return checked_model(run_info(config, false)).map([](Model model) {
-      runtime::WorkerParts parts{.dataset_size = model.samples, .inputs = model.inputs};
+      runtime::WorkerParts parts{.dataset_size = model.samples,
+                                 .inputs = model.inputs,
+                                 .partitions = {model.partitions.sizes, model.partitions.held}};
       parts.source = std::make_shared<CustomModel>(std::move(model));
       return parts;
     });

@@ -48,6 +48,8 @@ struct Task {
   std::function<core::EvaluationResult()> evaluate = {};
   // Free text on how the model's inputs are made. The saved model keeps it.
   std::string inputs = {};
+  // Lets a host have only a part of the data, as worker::Model::partitions does. It may be empty.
+  worker::Partitions partitions = {};
 };
 
 // LibTorch's exceptions end here and become errors. Only one thread at a time may use a source or

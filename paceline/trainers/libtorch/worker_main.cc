@@ -9,7 +9,9 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
   const auto make_worker = [&make](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
     auto task = try_make([&] { return make(worker::run_info(config, false)); });
     if (!task) return fail(task.error());
-    runtime::WorkerParts parts{.dataset_size = task->samples, .inputs = task->inputs};
+    runtime::WorkerParts parts{.dataset_size = task->samples,
+                               .inputs = task->inputs,
+                               .partitions = {task->partitions.sizes, task->partitions.held}};
     auto source = make_source(std::move(*task));
     if (!source) return fail(source.error());
     parts.source = std::move(*source);
