@@ -2,13 +2,34 @@
 
 #include <cstdint>
 #include <memory>
-#include <string_view>
+#include <span>
 #include <utility>
+#include <vector>
 
 #include "paceline/runtime/worker_program.h"
 #include "paceline/trainers/prepared/data_set.h"
 
 namespace paceline::cli {
+
+// A model's source that first lets the training set open the batch's partitions.
+class SourceOnPartitions final : public core::GradientSource {
+ public:
+  SourceOnPartitions(std::unique_ptr<core::GradientSource> model, train::TrainingSet data)
+      : model_(std::move(model)), data_(std::move(data)) {}
+
+  std::uint64_t parameter_count() const override { return model_->parameter_count(); }
+  std::vector<Tensor> tensors() const override { return model_->tensors(); }
+  void initial_parameters(std::span<float> parameters) override {
+    model_->initial_parameters(parameters);
+  }
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
+    return data_.open_samples(task.samples).and_then([&] { return model_->gradient(task); });
+  }
+
+ private:
+  std::unique_ptr<core::GradientSource> model_;
+  train::TrainingSet data_;
+};
 
 // The main function of both workers for the built-in models. The functions have the signatures of
 // train::native_source() and native_evaluation(). A process opens only its half of the data.
@@ -18,16 +39,20 @@ int run_builtin_worker(int argc, char** argv, MakeSource make_source,
   const auto worker = [&](const store::RunSpec& config) -> Result<runtime::WorkerParts> {
     const auto data = train::describe_data(config.data);
     if (!data) return fail(data.error());
-    const auto examples = train::open_examples(config.data, train::Split::Train);
-    if (!examples) return fail(examples.error());
-    auto source = make_source(config.model.name, *examples, config.run.seed);
-    if (!source) return fail(source.error());
-    return runtime::WorkerParts{std::move(*source), examples->size, data->inputs};
+    const auto set = train::open_training_set(config);
+    if (!set) return fail(set.error());
+    auto model = make_source(config.model.name, set->examples, config.run.seed);
+    if (!model) return fail(model.error());
+    return runtime::WorkerParts{
+        .source = std::make_shared<SourceOnPartitions>(std::move(*model), *set),
+        .dataset_size = set->examples.size,
+        .inputs = data->inputs,
+        .partitions = set->partitions};
   };
   const auto evaluator = [&](const store::RunSpec& config) {
-    return train::open_examples(config.data, train::Split::Test)
-        .and_then(
-            [&](const auto& examples) { return make_evaluation(config.model.name, examples); });
+    return train::open_test_set(config.data).and_then([&](const auto& examples) {
+      return make_evaluation(config.model.name, examples);
+    });
   };
   return runtime::run_worker_program(argc, argv, {worker, evaluator});
 }

@@ -60,7 +60,8 @@ Result<Preview> make_preview(const store::RunSpec& config) {
   for (const sync::PolicyEntry& policy : sync::policies()) {
     if (policy.name == name) preview.policy = &policy;
   }
-  if (config.code.scheme != "none") {  // A script's code may need workers that join later.
+  // A script's code may need workers that join later. With partitions, the run forms the code.
+  if (config.code.scheme != "none" && !config.splits_data()) {
     auto code = core::ps::coded::library().plan(
         {config.code.scheme, config.cluster.workers, config.run.seed});
     if (code) preview.code = std::move(*code);
@@ -112,7 +113,12 @@ std::string describe(const store::RunSpec& config, const Preview& preview) {
   out += describe_model_and_data(config, preview);
   out += cat("policy      ", config.sync.policy, "\n",
              preview.policy ? launch::wrapped(preview.policy->doc, 12) : "");
-  if (preview.code) {
+  if (config.splits_data()) {
+    if (config.code.scheme != "none") out += cat("code        ", config.code.scheme, "\n");
+    out += cat("partitions  ", config.data.partitions, ". A step has ",
+               config.data.partitions * config.train.batch_size,
+               " samples, from all of them. The hosts' files decide the groups\n");
+  } else if (preview.code) {
     out += cat(
         "code        ", preview.code->spec(), "\n",
         launch::wrapped(cat("A superstep is ", preview.code->partitions(), " batches; any ",

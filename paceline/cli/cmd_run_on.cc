@@ -11,6 +11,7 @@
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/hosting.h"
 #include "paceline/launch/load_config.h"
+#include "paceline/launch/partitions.h"
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/script_command.h"
@@ -84,13 +85,15 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
   report::Json paths = report::Json::object();
   for (const store::DataPath& path : store::data_paths(spec.data))
     paths[std::string(path.option)] = spec.data.*path.member;
-  const report::Json training{{"config", args.config},
-                              {"paths", paths},
-                              {"workers", spec.cluster.workers},
-                              {"servers", spec.cluster.servers},
-                              {"step_floor_ms", spec.cluster.step_floor_ms},
-                              {"report", args.report},
-                              {"prints_json", args.json}};
+  const report::Json training{
+      {"config", args.config},
+      {"paths", paths},
+      {"workers", spec.cluster.workers},
+      {"servers", spec.cluster.servers},
+      {"step_floor_ms", spec.cluster.step_floor_ms},
+      {"stragglers", report::or_null(launch::stragglers_of_partitions(spec))},
+      {"report", args.report},
+      {"prints_json", args.json}};
   return start_launcher(args, {{"runs", spec.run.dir}, {"training", training}},
                         launch::program_words(spec), options_of_run(args, words));
 }

@@ -16,6 +16,15 @@ namespace paceline::cli {
 struct CheckArgs : launch::ConfigArgs {
   bool keys = false;  // Prints the table of keys instead.
 };
+struct PartitionArgs : launch::ConfigArgs {
+  std::vector<std::string> files;  // The user's files, or one folder of partitions.
+  std::string out;
+  std::optional<std::uint32_t> partitions;
+  bool by_file = false;
+  std::optional<std::uint64_t> seed;
+  std::optional<std::uint32_t> hosts;
+  std::optional<std::uint32_t> stragglers;
+};
 struct ListArgs {
   std::string what;
   bool json = false;
@@ -72,6 +81,7 @@ int cmd_train_on(const launch::TrainArgs& args, const store::RunSpec& spec,
 int cmd_run(const launch::RunArgs& args);
 int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words);
 int cmd_predict(const PredictArgs& args);
+int cmd_partition(const PartitionArgs& args);
 int cmd_fetch(const FetchArgs& args);
 int cmd_join(const launch::JoinArgs& args);
 int cmd_demo(const DemoArgs& args);

@@ -17,6 +17,7 @@
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/environment.h"
 #include "paceline/net/gateway.h"
+#include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
 #include "paceline/runtime/role_process.h"
@@ -48,10 +49,8 @@ Option target_option(launch::ConfigArgs& args) {
           &args.target};
 }
 
-std::vector<Option> table_options(launch::ConfigArgs& args) {
+std::vector<Option> preparation_options(launch::ConfigArgs& args) {
   return {
-      {"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
-      {"--epochs N", "Maximum number of epochs (for your own data: 5 to 40)", &args.epochs},
       {"--validation PATH", "Validation data, instead of a random 10%", &args.validation},
       {"--validation-target FILE.npy", "Its targets, if --target is a file too",
        &args.validation_target},
@@ -61,6 +60,14 @@ std::vector<Option> table_options(launch::ConfigArgs& args) {
        &args.categorical},
       {"--task classification|regression", "The kind of target (inferred from its values)",
        &args.task}};
+}
+
+std::vector<Option> table_options(launch::ConfigArgs& args) {
+  std::vector<Option> options{
+      {"--hidden N,...", "Widths of the hidden layers (128,64)", &args.hidden},
+      {"--epochs N", "Maximum number of epochs (for your own data: 5 to 40)", &args.epochs}};
+  std::ranges::copy(preparation_options(args), std::back_inserter(options));
+  return options;
 }
 
 Option program_option(launch::ConfigArgs& args) {
@@ -191,6 +198,29 @@ std::vector<Option> train_options(launch::TrainArgs& args) {
              page_option(args.page),
              job_option(args),
              verbose_option(args.verbose)});
+  return options;
+}
+
+std::vector<Option> partition_options(PartitionArgs& args) {
+  std::vector<Option> options;
+  add_group(
+      options, "Main options",
+      {{"FILE", "CSV or .npy files, or folders of images. A folder of partitions: prints its plan",
+        &args.files, true},
+       target_option(args),
+       {"--out FOLDER", "A new or empty folder for the partitions", &args.out},
+       {"--partitions N", "Number of partitions, at most 1024 (that of --hosts)", &args.partitions},
+       {"--by-file", "Keeps each file as one partition, instead of shuffling the rows",
+        &args.by_file},
+       {"--seed N", "Seed of the shuffle and of the validation split (1)", &args.seed},
+       json_option(args.json)});
+  add_group(options, "The plan",
+            {{"--hosts N", "Number of hosts, the first one included (up to 4 groups of S + 1)",
+              &args.hosts},
+             {"--stragglers S", "Number of hosts that may be slow or lost (1)", &args.stragglers}});
+  add_group(options, "Tables and images", preparation_options(args));
+  options.push_back({"--init-from RUN", "Encodes the data for that run's model", &args.init_from});
+  options.push_back({"--set KEY=VALUE", "Sets a key of [data]; repeatable", &args.set});
   return options;
 }
 
@@ -325,6 +355,7 @@ int main(int argc, char** argv) {
   StatusArgs status;
   FetchArgs fetch;
   PredictArgs predict;
+  PartitionArgs partition;
   WatchArgs watch;
   OwnerArgs stop;
   RemoveArgs remove;
@@ -428,6 +459,10 @@ int main(int argc, char** argv) {
       {"check", "paceline check examples/demo.toml --set optimizer.lr=0.2",
        "Checks a configuration, and prints it with all defaults.", check_options,
        [&] { return cmd_check(check); }, Group::BuiltIn},
+      {"partition", "paceline partition table.csv --target COLUMN --partitions 6 --out parts",
+       "Splits a data set into partitions, so that no host of `paceline train` needs all data. It "
+       "prints which host needs which files.",
+       partition_options(partition), [&] { return cmd_partition(partition); }, Group::BuiltIn},
       {"runs", "paceline runs", "Lists past runs, the oldest first.", runs_options(runs),
        [&] { return cmd_runs(runs); }, Group::Past},
       {"fetch",

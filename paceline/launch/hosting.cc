@@ -17,6 +17,7 @@
 #include "paceline/launch/initial_model.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/own_data.h"
+#include "paceline/launch/partitions.h"
 #include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
@@ -150,6 +151,7 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
   if (const auto manifest =
           hosting.shares_output && hosting.admission ? std::nullopt : manifest_of(config)) {
     for (const std::string& notice : preparation_report(config.data, *manifest)) notify(notice);
+    for (const std::string& notice : holdings_report(config.data)) notify(notice);
   }
   const std::string workers =
       cat(config.cluster.workers, config.cluster.workers == 1 ? " worker" : " workers");
@@ -285,10 +287,10 @@ std::optional<report::DataFacts> data_facts(const store::RunSpec& config) {
   if (!manifest) return std::nullopt;
   const train::Baseline baseline = train::baseline_of(*manifest);
   return report::DataFacts{.labels = manifest->schema.labels,
-                           .class_counts = manifest->train.class_counts,
+                           .class_counts = manifest->training_set().class_counts,
                            .baseline_accuracy = baseline.accuracy,
                            .baseline_loss = baseline.loss,
-                           .train_samples = manifest->train.rows};
+                           .train_samples = manifest->training_set().rows};
 }
 
 report::Json summary_of(store::RunSpec config, const HostResult& result) {

@@ -12,6 +12,7 @@
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/own_data.h"
+#include "paceline/launch/partitions.h"
 #include "paceline/launch/resuming.h"
 
 namespace paceline::launch {
@@ -122,9 +123,15 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
       return fail(Code::InvalidArgument, "this machine needs its own copy of the run's data",
                   cat("name it. The run has ", input_words(*run)), std::string(key));
     }
+    if (spec->data.partitions > 1 && !train::is_prepared(spec->data.path)) {
+      return fail(Code::InvalidArgument, "the run trains on partitions, and this path has none",
+                  "give --data a folder with the run's manifest.json and this machine's partitions",
+                  spec->data.path);
+    }
     const auto prepared = prepare_with_progress(*spec);
     if (!prepared) return fail(prepared.error());
-    spec->data.prepared = prepared->folder.string();
+    use_prepared_folder(*spec, prepared->folder.string());
+    if (auto ok = check_holdings(*spec, Workers::MayGrow); !ok) return fail(ok.error());
   }
   return check_worker_program(*spec).and_then([&] { return check_data(*spec); }).and_then([&] {
     return spec;

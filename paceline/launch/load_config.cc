@@ -8,6 +8,7 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/initial_model.h"
 #include "paceline/launch/own_data.h"
+#include "paceline/launch/partitions.h"
 #include "paceline/launch/python.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/protocol/messages.h"
@@ -44,6 +45,7 @@ Result<std::unique_ptr<core::ps::GradientCode>> plan_code(const store::RunSpec& 
   };
   auto plan = plan_with(0);
   if (plan) return plan;
+  if (config.splits_data()) workers = Workers::MayGrow;  // Its groups may have any size.
   for (std::uint32_t more = 1; workers == Workers::MayGrow && more <= kMaxNewcomers; ++more) {
     if (auto larger = plan_with(more)) return larger;
   }
@@ -112,6 +114,7 @@ Status check_own_model(const store::RunSpec& config, Workers workers) {
                 "leave out train.target_accuracy", "train.target_accuracy");
   }
   if (auto ok = check_resumed_data(config, *data, *tensors); !ok) return ok;
+  if (auto ok = check_holdings(config, workers); !ok) return ok;
   if (auto ok = check_initial_model(config, *tensors); !ok) return ok;
   return check_shards(config, *tensors, workers);
 }
@@ -127,6 +130,10 @@ Status check_names(const store::RunSpec& config, Workers workers) {
                 cat("the run has options for your own files, but names the built-in data set ",
                     config.data.name),
                 cat("leave out data.name, or ", join(keys)), "data.name");
+  }
+  if (config.data.partitions > 1) {
+    return fail(Code::InvalidArgument, "a built-in data set has no partitions",
+                "leave out data.partitions", "data.partitions");
   }
   const auto data = train::find_data(config.data.name);
   if (!data) return fail_at(data.error(), "data.name");
@@ -289,7 +296,7 @@ Result<store::RunSpec> load_config(const ConfigArgs& args, bool with_data, Worke
     return file.empty() ? store::parse_run_spec("", "the command line", overrides, check, defaults)
                         : store::read_run_spec(file, overrides, check, defaults);
   });
-  if (config) config->data.prepared = prepared;
+  if (config && !prepared.empty()) use_prepared_folder(*config, prepared);
   return config;
 }
 

@@ -1,6 +1,7 @@
 #include "paceline/launch/own_data.h"
 
 #include <algorithm>
+#include <cmath>
 #include <filesystem>
 #include <map>
 #include <utility>
@@ -49,24 +50,27 @@ Result<std::vector<store::Override>> inherit_model(store::RunSpec& given) {
   return std::vector<store::Override>{{"model.name", *name}, {"data.schema", given.data.schema}};
 }
 
-// An option that has no effect would mislead the user.
-Status check_options_apply(const store::RunSpec& given, const train::Manifest& manifest) {
-  const store::RunSpec::Data& data = given.data;
-  const train::Schema& schema = manifest.schema;
+// An option that has no effect would mislead the user. `schema` is that of a prepared data set.
+Status check_options_apply(const store::RunSpec::Data& data, const train::Schema* schema) {
   std::vector<std::string> unused = own_data_keys(data);
   const auto keep_only = [&](const std::vector<std::string>& keys) {
     std::erase_if(unused, [&](auto& key) { return std::ranges::count(keys, key) == 0; });
   };
   std::string reason;
-  if (train::is_prepared(data.path)) {
+  if (schema != nullptr) {
+    if (!data.schema.empty() && train::parse_schema(data.schema) != *schema) {
+      return fail(Code::InvalidArgument, "this data was encoded for another model",
+                  "name the original files, or add --init-from to `paceline partition` too",
+                  data.path);
+    }
     reason = "this data is prepared already";
-    if (data.target == schema.target.name) std::erase(unused, "data.target");
-    if (train::parse_schema(data.schema) == schema) std::erase(unused, "data.schema");
+    std::erase(unused, "data.schema");
+    if (data.target == schema->target.name) std::erase(unused, "data.target");
   } else if (!data.schema.empty()) {
     reason = "the model of --init-from has its schema already";
     keep_only({"data.ignore", "data.numeric", "data.categorical", "data.task", "data.missing",
                "data.max_categories", "data.image_size"});
-  } else if (schema.image) {
+  } else if (data.name == "images") {
     reason = "the data is a set of images";
     keep_only({"data.ignore", "data.numeric", "data.categorical", "data.max_categories",
                "data.header", "data.separator", "data.decimal"});
@@ -79,34 +83,58 @@ Status check_options_apply(const store::RunSpec& given, const train::Manifest& m
               "leave that out", data.path);
 }
 
+struct StepDefaults {
+  std::uint64_t batch_size = 0;
+  double lr = 0;
+  std::string lr_scale = "sqrt_workers";
+};
+
+StepDefaults step_defaults(const store::RunSpec& spec, std::uint64_t rows, bool has_images) {
+  constexpr std::uint64_t kMaxUsualBatches = 4;
+  constexpr std::uint64_t kMinBatchSize = 4;
+  // A push costs more than the gradient of a few rows, so a large table gets larger batches.
+  const auto usual = std::clamp<std::uint64_t>(rows / 100, 8, has_images ? 32 : 256);
+  const double lr = has_images ? 0.001 : 0.003;
+  if (!spec.splits_data()) return {usual, lr};
+  // A step has one batch for each partition. Many partitions get smaller batches, so that an epoch
+  // keeps its number of steps. The learning rate follows the step's size, as with sqrt_workers.
+  const std::uint64_t partitions = spec.data.partitions;
+  const auto batch_size = std::clamp(kMaxUsualBatches * usual / partitions, kMinBatchSize, usual);
+  const auto batches = static_cast<double>(std::min(partitions, kMaxUsualBatches));
+  return {batch_size, lr * std::sqrt(batches), "per_sample"};
+}
+
 std::vector<store::Override> training_defaults(store::RunSpec spec, const store::KeySet& keys,
                                                const train::Manifest& manifest) {
   constexpr std::uint64_t kEvaluations = 40;
   constexpr std::uint64_t kPatience = 12;
   const bool has_images = manifest.schema.image.has_value();
-  const std::uint64_t rows = manifest.train.rows;
+  const std::uint64_t rows = manifest.training_set().rows;
   // An image costs a hundred times as much as a row.
   const std::uint64_t usual_samples = has_images ? 300'000 : 2'000'000;
   if (!spec.train.samples && !spec.train.epochs)
     spec.train.samples = std::clamp(usual_samples, 5 * rows, 40 * rows);
   store::complete(spec, rows);
-  // A push costs more than the gradient of a few rows, so a large table gets larger batches.
-  const auto batch_size = std::clamp<std::uint64_t>(rows / 100, 8, has_images ? 32 : 256);
+  spec.data.partitions = static_cast<std::uint32_t>(manifest.partitions.size());
+  if (spec.data.partitions > 1 && !keys.contains("sync.policy")) spec.sync.policy = "bsp";
+  const StepDefaults step = step_defaults(spec, rows, has_images);
   const bool can_stop_early = spec.train.evaluate && manifest.validation.rows > 0;
   std::vector<store::Override> defaults{
       {"train.samples", cat(*spec.train.samples)},
-      {"train.batch_size", cat(batch_size)},
+      {"train.batch_size", cat(step.batch_size)},
+      {"data.partitions", cat(spec.data.partitions)},
+      {"sync.policy", spec.sync.policy},
       {"train.eval_every_samples", cat(std::min(*spec.train.samples / kEvaluations, rows))},
       {"train.patience", cat(can_stop_early ? kPatience : 0)},
       {"optimizer.name", "adamw"},
-      {"optimizer.lr", has_images ? "0.001" : "0.003"},
+      {"optimizer.lr", significant(step.lr, 2)},
       {"optimizer.schedule.name", "cosine"},
       {"optimizer.schedule.warmup", "0.05"},
       {"cluster.servers", "1"}};
   if (has_images && spec.data.schema.empty()) defaults.push_back({"model.name", "alexnet_small"});
   if (manifest.validation.rows == 0) defaults.push_back({"train.evaluate", "false"});
   // A learning rate that the user has chosen stays as it is.
-  if (!keys.contains("optimizer.lr")) defaults.push_back({"optimizer.lr_scale", "sqrt_workers"});
+  if (!keys.contains("optimizer.lr")) defaults.push_back({"optimizer.lr_scale", step.lr_scale});
   // A small table overfits, so it needs more weight decay. The same value
   // would be far too large for an optimizer that adds the decay to the gradient.
   if (!keys.contains("optimizer.name") || spec.optimizer.config.name == "adamw") {
@@ -183,11 +211,21 @@ Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys) {
   if (!prepared) return fail(prepared.error());
   // A resumed run has the options of its first start, which may have read the original files.
   if (given.run.resume.empty()) {
-    if (auto ok = check_options_apply(given, prepared->manifest); !ok) return fail(ok.error());
+    const auto* schema = train::is_prepared(given.data.path) ? &prepared->manifest.schema : nullptr;
+    if (auto ok = check_options_apply(given.data, schema); !ok) return fail(ok.error());
   }
   std::ranges::copy(training_defaults(given, keys, prepared->manifest),
                     std::back_inserter(*defaults));
   return OwnData{prepared->folder.string(), std::move(*defaults)};
+}
+
+Result<train::Manifest> partition_own_data(store::RunSpec given,
+                                           const train::Partitioning& partitioning,
+                                           const std::string& folder) {
+  if (const auto inherited = inherit_model(given); !inherited) return fail(inherited.error());
+  if (auto ok = check_options_apply(given.data, nullptr); !ok) return fail(ok.error());
+  ProgressBar bar;
+  return train::partition(given, partitioning, folder, std::bind_front(&ProgressBar::show, &bar));
 }
 
 Result<train::PreparedData> prepare_with_progress(const store::RunSpec& spec) {
@@ -201,7 +239,7 @@ std::vector<std::string> preparation_report(const store::RunSpec::Data& data,
   constexpr std::size_t kListWidth = 24;
   constexpr std::size_t kWarningWidth = 400;  // A warning names many columns or files.
   const std::string sample = manifest.schema.image ? "image" : "row";
-  std::string text = cat(train::counted(manifest.train.rows, "training " + sample), ", ",
+  std::string text = cat(train::counted(manifest.training_set().rows, "training " + sample), ", ",
                          train::counted(manifest.validation.rows, "validation " + sample));
   const bool is_random = data.validation_path.empty() && !train::is_prepared(data.path);
   if (is_random && !manifest.schema.image && manifest.validation.rows > 0)

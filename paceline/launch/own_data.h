@@ -6,6 +6,7 @@
 #include "paceline/base/result.h"
 #include "paceline/store/run_spec.h"
 #include "paceline/trainers/prepared/manifest.h"
+#include "paceline/trainers/prepared/partition.h"
 #include "paceline/trainers/prepared/prepare.h"
 
 // The command line's side of training on the user's own files: a table or images.
@@ -25,6 +26,12 @@ struct OwnData {
 };
 // Prepares the data of a new or resumed run.
 Result<OwnData> load_own_data(store::RunSpec given, const store::KeySet& keys);
+
+// Works like train::partition(), and shows its progress on standard error. It applies --init-from,
+// and refuses an option without an effect.
+Result<train::Manifest> partition_own_data(store::RunSpec given,
+                                           const train::Partitioning& partitioning,
+                                           const std::string& folder);
 
 // Works like train::prepare(), and shows its progress on standard error.
 Result<train::PreparedData> prepare_with_progress(const store::RunSpec& spec);

@@ -24,6 +24,7 @@ COMMANDS = [
     "revoke",
     "doctor",
     "completion",
+    "partition",
     "runs",
     "fetch",
     "report",

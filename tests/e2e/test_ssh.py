@@ -168,6 +168,19 @@ def test_train_sends_a_table_with_its_validation_data_and_starts_from_an_earlier
     assert (summary["workers"], summary["test_accuracy"]) == (2, 1)
 
 
+@pytest.mark.parametrize("folder", ["parts", "../parts"])
+def test_train_sends_a_host_only_its_own_partitions(project, tmp_path, folder):
+    (project / "t.csv").write_text("x,size\n" + "1,small\n9,large\n" * 50)
+    partition = [PACELINE, "partition", "t.csv", "--target", "size", "--partitions", "2", "--out", folder]
+    subprocess.run(partition, cwd=project, check=True, timeout=DEADLINE)
+    train = [PACELINE, "train", "--data", folder, "-np", "1", "--json"]
+    train += ["--on", "box", "--min-machines", "2", "--open=127.0.0.1:0"]
+    summary = json.loads(subprocess.check_output(train, cwd=project, timeout=DEADLINE))
+    assert (summary["workers"], summary["test_accuracy"]) == (2, 1)
+    sent = {path.name for path in (tmp_path / "the home").rglob("*-inputs.npy")}
+    assert sent == {"partition-1-inputs.npy", "validation-inputs.npy"}
+
+
 def test_a_host_survives_a_cut_and_the_first_machine_and_fetch_brings_its_results(project, tmp_path):
     first, said = start(project, "box,stranger", ODD, "--min-machines", "2", "--split-batches", "on", *FORCE_SHARING)
     # After a long cut, the host first trains a fork, which the first machine may overrule.

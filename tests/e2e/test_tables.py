@@ -4,6 +4,7 @@ import io
 import json
 import pathlib
 import re
+import shutil
 import subprocess
 
 import numpy as np
@@ -137,6 +138,41 @@ def test_a_second_machine_joins_with_its_own_copy_of_the_files_or_of_the_prepare
     finally:
         for process in [first, *others]:
             process.kill()
+
+
+def test_machines_with_their_own_partitions_train_as_one_machine_and_wrong_folders_are_refused(tmp_path):
+    messy_table().to_csv("t.csv", index=False)
+    words = ["partition", "t.csv", "--target", "size", "--hosts", "2", "--stragglers", "0"]
+    plan = json.loads(paceline(*words, "--out", "all", "--json").stdout)
+    assert "partition-1-*.npy" in paceline(*words, "--out", "other", "--seed", "2").stdout
+    for name, host in zip(["first", "second"], plan["hosts"]):
+        pathlib.Path(name).mkdir()
+        for file in host["files"]:
+            shutil.copy(f"all/{file}", name)
+        assert sum(file.stat().st_size for file in pathlib.Path(name).glob("*.npy")) == host["bytes"]
+    for file in pathlib.Path("first").glob("validation-*"):
+        file.unlink()
+
+    train = ["train", "-np", "1", "--hidden", "8", "--epochs", "3", "--set=train.patience=0"]
+    assert "lacks partition 1, but asp needs" in paceline(*train, "--data", "first", "--sync", "asp", code=2).stderr
+    assert "add --open" in paceline(*train, "--data", "first", code=2).stderr
+    paceline(*train, "--data", "all")
+    alone = predictions("t.csv", "--probabilities")
+
+    log = tmp_path / "first.log"
+    with log.open("w") as file:
+        first = subprocess.Popen([PACELINE, *train, "--data", "first", "--open=127.0.0.1:0"], stdout=file, stderr=file)
+    try:
+        key = wait_for("the invitation", lambda: re.search(r"paceline join (\S+) ", log.read_text()))[1]
+        wait_for("the first worker", lambda: "partition 1" in log.read_text())
+        join = ["join", key, "--set=run.dir=joined", "--data"]
+        assert "t.csv: the run trains on partitions" in paceline(*join, "t.csv", code=2).stderr
+        assert "its data set differs" in paceline(*join, "other", code=4).stderr
+        paceline(*join, "second")
+        assert first.wait(DEADLINE) == 0 and "first lacks validation-*.npy" in log.read_text()
+    finally:
+        first.kill()
+    pd.testing.assert_frame_equal(predictions("t.csv", "--probabilities"), alone, atol=1e-4)
 
 
 @pytest.mark.parametrize("model", ["mlp", pytest.param("resnet20", marks=pytest.mark.full)])

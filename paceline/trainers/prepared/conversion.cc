@@ -2,11 +2,85 @@
 
 #include <algorithm>
 #include <limits>
+#include <numeric>
 #include <utility>
 
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/os/file.h"
+#include "paceline/os/machine.h"
+#include "paceline/store/run_folder.h"
+#include "paceline/trainers/images/image.h"
 
 namespace paceline::train {
+namespace {
+
+namespace fs = std::filesystem;
+
+Result<std::optional<Schema>> given_schema(const store::RunSpec::Data& data) {
+  if (data.schema.empty()) return std::nullopt;
+  const auto schema = parse_schema(data.schema);
+  if (!schema) return fail_at(schema.error(), "data.schema");
+  if (schema->image.has_value() == (data.name == "images")) return *schema;
+  return fail(Code::InvalidArgument,
+              cat("the earlier model was trained on ", schema->image ? "images" : "a table"),
+              "give data of that kind", "--init-from");
+}
+
+// Returns the path and the stamp of each input.
+Result<std::vector<std::pair<std::string, std::string>>> stamp_inputs(
+    const store::RunSpec::Data& data, std::vector<std::string> paths) {
+  for (const store::DataPath& path : store::data_paths(data)) {
+    if (path.key != "data.path") paths.push_back(data.*path.member);
+  }
+  std::vector<std::pair<std::string, std::string>> stamps;
+  for (const std::string& path : paths) {
+    const auto stamp = stamp_of_input(path);
+    if (!stamp) return fail(stamp.error());
+    stamps.emplace_back(path, *stamp);
+  }
+  return stamps;
+}
+
+}  // namespace
+
+Result<std::string> stamp_of_input(const fs::path& path) {
+  std::error_code error;
+  if (fs::is_regular_file(path, error)) return os::stamp_of(path);
+  if (store::is_missing(path))
+    return fail(Code::NotFound, "there is no such file or folder", "check the path", path.string());
+  if (fs::is_other(path, error)) {
+    return fail(Code::NotFound, "the data is read twice, so it cannot be a pipe or a device",
+                "save the data in a file", path.string());
+  }
+  return list_images(fs::weakly_canonical(path, error).string()).map([](const ImageListing& all) {
+    Sha256 hash;
+    for (const std::string& image : all.paths) hash.update(cat(image, '\0', os::stamp_of(image)));
+    return hash.hex();
+  });
+}
+
+Result<Manifest> convert(const store::RunSpec& spec, const Partitioning& partitioning,
+                         const fs::path& folder, const OnProgress& on_progress) try {
+  constexpr std::uint64_t kOtherFiles = 64;
+  const auto schema = given_schema(spec.data);
+  if (!schema) return fail(schema.error());
+  const auto stamps = stamp_inputs(spec.data, partitioning.files);
+  if (!stamps) return fail(stamps.error());
+  os::raise_file_limit(2 * partitioning.partitions() + kOtherFiles);
+  const Conversion conversion{spec.data, partitioning, spec.run.seed, *schema, folder, on_progress};
+  auto manifest = (spec.data.name == "images" ? convert_images : convert_table)(conversion);
+  if (!manifest) return manifest;
+  for (const auto& [path, stamp] : *stamps) {
+    if (stamp_of_input(path) == stamp) continue;
+    return fail(Code::Corruption, "the data has changed while it was read",
+                "start again when it is complete", path);
+  }
+  return manifest;
+} catch (const std::bad_alloc&) {
+  return fail(Code::Refused, "the memory does not suffice to prepare the data",
+              "use fewer columns, or smaller images", partitioning.files.front());
+}
 
 Splitter::Splitter(double validation_share, std::uint64_t seed)
     : share_(validation_share), rng_(Rng(seed).stream("validation")) {
@@ -48,9 +122,11 @@ Result<std::vector<Input>> inputs_of(const Conversion& conversion) {
                 "leave out data.validation", "--validation");
   }
   std::vector<Input> inputs{
-      {data.path, data.target, Splitter(has_file ? 0 : data.validation, conversion.seed)}};
+      {.paths = conversion.partitioning.files,
+       .target = data.target,
+       .splitter = Splitter(has_file ? 0 : data.validation, conversion.seed)}};
   if (has_file) {
-    inputs.push_back({.path = data.validation_path,
+    inputs.push_back({.paths = {data.validation_path},
                       .target = data.has_target_file() ? data.validation_target : data.target,
                       .splitter = Splitter(1, conversion.seed),
                       .is_validation = true});
@@ -84,30 +160,71 @@ ColumnType target_type(store::LearningTask task) {
   return task == store::LearningTask::Regression ? ColumnType::Numeric : ColumnType::Categorical;
 }
 
-PartWriters::PartWriters(const std::filesystem::path& folder, const Schema& schema)
-    : train_(folder, Manifest{}.train.name, schema),
-      validation_(folder, Manifest{}.validation.name, schema) {}
-
-Status PartWriters::add(Split split, std::span<const float> values, float target) {
-  return (split == Split::Train ? train_ : validation_).add(values, target);
+PartWriters::PartWriters(const Conversion& conversion, const Schema& schema, std::uint64_t held_out)
+    : partitioning_(conversion.partitioning),
+      validation_(conversion.folder, Manifest{}.validation.name, schema),
+      rng_(Rng(conversion.seed).stream("partitions")),
+      held_out_(held_out) {
+  for (std::size_t i = 0; i < partitioning_.partitions(); ++i)
+    partitions_.emplace_back(conversion.folder, partition_name(i), schema);
 }
 
-Result<Manifest> PartWriters::finish(Manifest manifest, const std::string& path) {
-  const auto train = train_.finish();
-  if (!train) return fail(train.error());
+bool PartWriters::keeps_for_validation() {
+  if (held_out_ <= partitioning_.max_validation.value_or(held_out_)) return true;
+  credit_ += *partitioning_.max_validation;
+  if (credit_ < held_out_) return false;
+  credit_ -= held_out_;
+  return true;
+}
+
+std::size_t PartWriters::next_partition() {
+  if (stretch_.empty()) {
+    stretch_.resize(partitions_.size());
+    std::iota(stretch_.begin(), stretch_.end(), 0);
+    rng_.shuffle(std::span(stretch_));
+  }
+  const std::size_t partition = stretch_.back();
+  stretch_.pop_back();
+  return partition;
+}
+
+Status PartWriters::add(Split split, std::size_t file, std::span<const float> values,
+                        float target) {
+  if (split == Split::Test && keeps_for_validation()) return validation_.add(values, target);
+  return partitions_[partitioning_.shuffled ? next_partition() : file].add(values, target);
+}
+
+Status PartWriters::check_none_is_empty(const Manifest& manifest) const {
+  const auto empty = std::ranges::find(manifest.partitions, 0U, &Part::rows);
+  if (empty == manifest.partitions.end()) return {};
+  const std::uint64_t rows = manifest.training_set().rows;
+  if (partitioning_.shuffled && rows > 0) {
+    return fail(Code::InvalidArgument, cat("the data has only ", counted(rows, "training sample")),
+                "take fewer partitions", "--partitions");
+  }
+  const auto file = static_cast<std::size_t>(empty - manifest.partitions.begin());
+  const auto note =
+      std::ranges::find(manifest.notes, manifest.schema.target.name, &ColumnNote::column);
+  return fail(
+      Code::Corruption,
+      cat("no sample is left for training", note == manifest.notes.end() ? "" : ": " + note->text),
+      "add samples with labels", partitioning_.files[file]);
+}
+
+Result<Manifest> PartWriters::finish(Manifest manifest) {
+  for (PartWriter& writer : partitions_) {
+    auto part = writer.finish();
+    if (!part) return fail(part.error());
+    manifest.partitions.push_back(std::move(*part));
+  }
   const auto validation = validation_.finish();
   if (!validation) return fail(validation.error());
+  if (auto ok = check_none_is_empty(manifest); !ok) return fail(ok.error());
   const Schema& schema = manifest.schema;
-  if (train->rows == 0) {
-    const auto note = std::ranges::find(manifest.notes, schema.target.name, &ColumnNote::column);
-    return fail(Code::Corruption,
-                cat("no sample is left for training",
-                    note == manifest.notes.end() ? "" : ": " + note->text),
-                "add samples with labels", path);
-  }
+  const Part train = manifest.training_set();
   std::vector<std::string> untrained;
   for (std::size_t i = 0; i < schema.labels.size(); ++i) {
-    if (train->class_counts[i] == 0 && validation->class_counts[i] > 0)
+    if (train.class_counts[i] == 0 && validation->class_counts[i] > 0)
       untrained.push_back(schema.labels[i]);
   }
   if (!untrained.empty()) {
@@ -115,7 +232,6 @@ Result<Manifest> PartWriters::finish(Manifest manifest, const std::string& path)
                               cat("only the validation data has ", quoted_names(untrained, 5)),
                               true});
   }
-  manifest.train = *train;
   manifest.validation = *validation;
   return manifest;
 }

@@ -16,7 +16,8 @@ namespace paceline::train {
 namespace {
 
 struct LabeledImages {
-  Input input;
+  Input input;       // It has one path.
+  std::size_t file;  // The path's index among those of the user's input.
   std::unique_ptr<ImageSource> images;
   std::vector<std::optional<float>> targets = {};  // [images] Empty for an image without a label.
 };
@@ -27,7 +28,7 @@ Result<std::vector<std::string>> classes_of(const LabeledImages& set) {
   std::vector<std::string> classes;
   for (std::uint64_t i = 0; i < set.images->size(); ++i) {
     const auto below =
-        std::filesystem::path(set.images->name(i)).lexically_relative(set.input.path);
+        std::filesystem::path(set.images->name(i)).lexically_relative(set.input.path());
     if (!below.has_parent_path()) {
       return fail(Code::Corruption, "this image is in no class",
                   "give a folder with one subfolder for each class", set.images->name(i));
@@ -93,7 +94,7 @@ Status label_by_folders(const Conversion& conversion, std::span<LabeledImages> s
     index_of.emplace(label, static_cast<float>(index_of.size()));
   for (std::size_t i = 0; i < sets.size(); ++i) {
     for (const std::string& label : classes[i]) {
-      if (!index_of.contains(label)) return unknown_class(label, schema, sets[i].input.path);
+      if (!index_of.contains(label)) return unknown_class(label, schema, sets[i].input.path());
       sets[i].targets.emplace_back(index_of[label]);
     }
   }
@@ -106,7 +107,7 @@ Status for_each_target(const LabeledImages& set,
                        const std::function<Status(const RowReader&)>& visit) {
   if (!set.input.target.ends_with(".npy")) {
     return fail(Code::InvalidArgument, "an array of images needs an array of targets",
-                "add --target FILE.npy", set.input.path);
+                "add --target FILE.npy", set.input.path());
   }
   const auto targets = open_targets(set.input.target);
   if (!targets) return fail(targets.error());
@@ -200,13 +201,24 @@ Status note_corrupt(std::span<const Error> errors, std::uint64_t images, Manifes
   return {};
 }
 
+std::uint64_t count_held_out(std::span<const LabeledImages> sets) {
+  std::uint64_t count = 0;
+  for (const LabeledImages& set : sets) {
+    Splitter splitter = set.input.splitter;
+    for (std::uint64_t i = 0; i < set.images->size(); ++i) {
+      if (splitter.next() == Split::Test) ++count;
+    }
+  }
+  return count;
+}
+
 Result<Manifest> write_images(const Conversion& conversion, std::span<LabeledImages> sets,
                               Manifest manifest) {
   ImageInputs& inputs = *manifest.schema.image;
-  PartWriters writers(conversion.folder, manifest.schema);
+  PartWriters writers(conversion, manifest.schema, count_held_out(sets));
   ChannelMoments moments(inputs.shape.channels);
   std::vector<float> pixels(static_cast<std::size_t>(inputs.shape.size()));
-  for (auto& [input, images, targets] : sets) {
+  for (auto& [input, file, images, targets] : sets) {
     if (auto ok = images->check(inputs); !ok) return fail(ok.error());
     std::vector<Error> corrupt;
     for (std::uint64_t i = 0; i < images->size(); ++i) {
@@ -219,12 +231,12 @@ Result<Manifest> write_images(const Conversion& conversion, std::span<LabeledIma
         continue;
       }
       if (split == Split::Train) moments.add(pixels);
-      if (auto ok = writers.add(split, pixels, *targets[i]); !ok) return fail(ok.error());
+      if (auto ok = writers.add(split, file, pixels, *targets[i]); !ok) return fail(ok.error());
     }
     if (auto ok = note_corrupt(corrupt, images->size(), manifest); !ok) return fail(ok.error());
   }
   if (!conversion.schema) moments.write_to(inputs);
-  return writers.finish(std::move(manifest), conversion.data.path);
+  return writers.finish(std::move(manifest));
 }
 
 }  // namespace
@@ -234,9 +246,17 @@ Result<Manifest> convert_images(const Conversion& conversion) {
   if (!inputs) return fail(inputs.error());
   std::vector<LabeledImages> sets;
   for (const Input& input : *inputs) {
-    auto images = open_images(input.path);
-    if (!images) return fail(images.error());
-    sets.push_back({input, std::move(*images)});
+    for (std::size_t file = 0; file < input.paths.size(); ++file) {
+      const std::string& path = input.paths[file];
+      auto images = open_images(path);
+      if (!images) return fail(images.error());
+      if (!sets.empty() && (*images)->has_files() != sets.front().images->has_files()) {
+        return fail(Code::InvalidArgument, "the data mixes folders of images with arrays",
+                    "give only one kind", path);
+      }
+      const Input single{{path}, input.target, input.splitter, input.is_validation};
+      sets.push_back({single, file, std::move(*images)});
+    }
   }
   const ImageSource& first = *sets.front().images;
   Manifest manifest{.schema = conversion.schema.value_or(Schema{})};

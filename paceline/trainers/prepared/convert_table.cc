@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/trainers/prepared/chained_rows.h"
 #include "paceline/trainers/prepared/conversion.h"
 
 namespace paceline::train {
@@ -13,7 +14,7 @@ namespace {
 
 // The open files of one input.
 struct LabeledRows {
-  std::unique_ptr<RowReader> rows;
+  std::unique_ptr<ChainedRows> rows;
   std::unique_ptr<RowReader> separate_targets = {};  // Null if the target is a column of `rows`.
   std::size_t target = 0;                            // Position in target_rows().
 
@@ -35,13 +36,15 @@ Status for_each_row(const Conversion& conversion, Input input, LabeledRows& tabl
                     std::string_view verb, const std::function<Status(Split)>& visit) {
   constexpr std::uint64_t kRowsPerReport = 256;
   const std::string activity =
-      cat(verb, " ", std::filesystem::path(input.path).filename().string());
+      cat(verb, " ",
+          input.paths.size() > 1 ? counted(input.paths.size(), "file")
+                                 : std::filesystem::path(input.path()).filename().string());
   for (std::uint64_t row = 0;; ++row) {
     if (row % kRowsPerReport == 0) conversion.on_progress(activity, table.rows->progress());
     const auto has_row = table.next();
     if (!has_row) return fail(has_row.error());
     if (!*has_row && row > 0) return {};
-    if (!*has_row) return fail(Code::Corruption, "the table has no rows", "add some", input.path);
+    if (!*has_row) return fail(Code::Corruption, "the table has no rows", "add some", input.path());
     if (auto ok = visit(input.splitter.next()); !ok) return ok;
   }
 }
@@ -74,7 +77,7 @@ std::vector<std::string> named_columns(const store::RunSpec::Data& data) {
 
 Result<LabeledRows> open_labeled(const Input& input, const CsvFormat& format,
                                  const CsvHints& hints) {
-  auto rows = open_rows(input.path, format, hints);
+  auto rows = ChainedRows::open(input.paths, format, hints);
   if (!rows) return fail(rows.error());
   if (!input.target.ends_with(".npy")) return LabeledRows{std::move(*rows)};
   auto targets = open_targets(input.target);
@@ -93,9 +96,9 @@ Result<LabeledRows> open_first(const store::RunSpec::Data& data, const Input& in
     return fail(Code::InvalidArgument, "the table needs a target to predict",
                 cat("add --target COLUMN or --target FILE.npy. The last column is ",
                     rows.has_header() ? quoted_cell(rows.columns().back()) : "-1"),
-                input.path);
+                input.path());
   }
-  const auto positions = find_columns(*table->rows, named, input.path);
+  const auto positions = find_columns(*table->rows, named, input.path());
   if (!positions) return fail(positions.error());
   std::set<std::size_t> seen;
   for (const std::size_t position : *positions) {
@@ -104,7 +107,7 @@ Result<LabeledRows> open_first(const store::RunSpec::Data& data, const Input& in
                 cat("the options name the column ", quoted_cell(table->rows->columns()[position]),
                     " twice"),
                 "name it in only one of --target, --ignore, --numeric and --categorical",
-                input.path);
+                input.path());
   }
   if (!table->separate_targets) table->target = positions->front();
   return table;
@@ -122,14 +125,14 @@ Result<LabeledRows> open_with_schema(const Input& input, const Schema& schema,
     return table;
   }
   const std::string name = input.target.empty() ? schema.target.name : input.target;
-  const auto position = find_columns(rows, {&name, 1}, input.path);
+  const auto position = find_columns(rows, {&name, 1}, input.path());
   if (!position) return fail(position.error());
   table->target = position->front();
   if (rows.has_header() || rows.columns().size() == schema.columns) return table;
   return fail(Code::Corruption,
               cat("expected the ", schema.columns, " columns of the training file, got ",
                   rows.columns().size()),
-              "give the same columns in the same order", input.path);
+              "give the same columns in the same order", input.path());
 }
 
 // ---- the first pass ----
@@ -224,23 +227,44 @@ class TableProfile {
   std::vector<ColumnNote> unused_;
 };
 
-// Returns a manifest with the schema and its notes.
-Result<Manifest> profile_table(const Conversion& conversion, std::span<const Input> inputs,
-                               const CsvFormat& format) {
+struct FirstPass {
+  Manifest manifest;           // It has the schema and its notes.
+  std::uint64_t held_out = 0;  // Number of validation rows.
+};
+
+Result<FirstPass> profile_table(const Conversion& conversion, std::span<const Input> inputs,
+                                const CsvFormat& format) {
   auto table = open_first(conversion.data, inputs.front(), format);
   if (!table) return fail(table.error());
   TableProfile profile(conversion.data, *table, format);
+  std::uint64_t held_out = 0;
   for (const Input& input : inputs) {
     if (input.is_validation) table = open_with_schema(input, profile.schema(), format);
     if (!table) return fail(table.error());
     const Status read = for_each_row(conversion, input, *table, "scanning", [&](Split split) {
       profile.add(*table, split);
+      if (split == Split::Test) ++held_out;
       return Status{};
     });
     if (!read) return fail(read.error());
   }
   const auto manifest = profile.decide();
-  return manifest ? manifest : fail_at(manifest.error(), inputs.front().path);
+  if (!manifest) return fail_at(manifest.error(), inputs.front().path());
+  return FirstPass{*manifest, held_out};
+}
+
+// With an earlier model's schema, only a limit for the validation set needs a first pass.
+Result<FirstPass> count_rows(const Conversion& conversion, const Input& input,
+                             const CsvFormat& format) {
+  FirstPass pass{{.schema = *conversion.schema}};
+  if (!conversion.partitioning.max_validation) return pass;
+  auto table = open_with_schema(input, *conversion.schema, format);
+  if (!table) return fail(table.error());
+  const Status read = for_each_row(conversion, input, *table, "scanning", [&](Split split) {
+    if (split == Split::Test) ++pass.held_out;
+    return Status{};
+  });
+  return read.map([&] { return pass; });
 }
 
 // ---- the second pass ----
@@ -263,7 +287,7 @@ Status encode_rows(const Conversion& conversion, const Input& input, const CsvFo
   const Schema& schema = manifest.schema;
   auto table = open_with_schema(input, schema, format);
   if (!table) return fail(table.error());
-  auto features = RowEncoder::bind(schema, *table->rows, input.path);
+  auto features = RowEncoder::bind(schema, *table->rows, input.path());
   if (!features) return fail(features.error());
   if (!table->separate_targets && features->uses(table->target)) {
     return fail(Code::InvalidArgument, "the target is one of the model's features",
@@ -277,7 +301,7 @@ Status encode_rows(const Conversion& conversion, const Input& input, const CsvFo
         if (!target) return fail(target.error());
         if (!*target) return {};
         features->encode(*table->rows, codes);
-        return writers.add(split, codes, **target);
+        return writers.add(split, table->rows->file(), codes, **target);
       });
   const std::string_view prefix = input.is_validation ? "in the validation data, " : "";
   merge_notes(manifest.notes, targets.notes(), prefix);
@@ -293,21 +317,22 @@ Result<Manifest> convert_table(const Conversion& conversion) {
   auto format = format_of_options(conversion.data);
   if (!format) return fail(format.error());
   if (conversion.schema && *format == CsvFormat{}) format = conversion.schema->format;
-  auto manifest = conversion.schema ? Manifest{.schema = *conversion.schema}
-                                    : profile_table(conversion, *inputs, *format);
-  if (!manifest) return manifest;
-  PartWriters writers(conversion.folder, manifest->schema);
+  auto first = conversion.schema ? count_rows(conversion, inputs->front(), *format)
+                                 : profile_table(conversion, *inputs, *format);
+  if (!first) return fail(first.error());
+  Manifest& manifest = first->manifest;
+  PartWriters writers(conversion, manifest.schema, first->held_out);
   for (const Input& input : *inputs) {
     // The second pass must read the training file as the first one did.
     CsvFormat own = *format;
     if (!conversion.schema && !input.is_validation) {
-      own.has_header = manifest->schema.has_header;
-      own.decimal = manifest->schema.has_decimal_comma ? ',' : '.';
+      own.has_header = manifest.schema.has_header;
+      own.decimal = manifest.schema.has_decimal_comma ? ',' : '.';
     }
-    if (auto ok = encode_rows(conversion, input, own, *manifest, writers); !ok)
+    if (auto ok = encode_rows(conversion, input, own, manifest, writers); !ok)
       return fail(ok.error());
   }
-  return writers.finish(std::move(*manifest), conversion.data.path);
+  return writers.finish(std::move(manifest));
 }
 
 }  // namespace paceline::train

@@ -16,7 +16,7 @@ namespace {
 
 using Json = nlohmann::ordered_json;
 
-constexpr int kManifestFormat = 1;
+constexpr int kManifestFormat = 2;
 
 Json part_json(const Part& part) {
   return {{"rows", part.rows},
@@ -33,14 +33,15 @@ std::uint64_t count_of(const Json& json) {
 }
 
 // The manifest chooses no file name, so it cannot lead outside its folder.
-void read_part(const Json& manifest, Part& part) {
-  const Json& json = manifest.at(part.name);
+Part read_part(const Json& json, std::string name) {
+  Part part{std::move(name)};
   part.rows = count_of(json.at("rows"));
   part.inputs_sha256 = json.at("inputs_sha256");
   part.targets_sha256 = json.at("targets_sha256");
   for (const Json& count : json.at("class_counts")) part.class_counts.push_back(count_of(count));
   part.target_sum = json.at("target_sum");
   part.target_squares = json.at("target_squares");
+  return part;
 }
 
 bool is_consistent(const Manifest& manifest) {
@@ -48,15 +49,38 @@ bool is_consistent(const Manifest& manifest) {
   const auto fits = [&](const Part& part) {
     return part.rows <= kMaxRows && part.class_counts.size() == manifest.schema.labels.size();
   };
-  return manifest.train.rows > 0 && fits(manifest.train) && fits(manifest.validation);
+  const auto is_partition = [&](const Part& part) { return part.rows > 0 && fits(part); };
+  return !manifest.partitions.empty() && manifest.partitions.size() <= kMaxPartitions &&
+         std::ranges::all_of(manifest.partitions, is_partition) && fits(manifest.training_set()) &&
+         fits(manifest.validation);
 }
 
 }  // namespace
 
+std::string partition_name(std::size_t index) { return cat("partition-", index); }
+
+Part Manifest::training_set() const {
+  Part sum{.name = "train", .class_counts = std::vector<std::uint64_t>(schema.labels.size())};
+  for (const Part& part : partitions) {
+    sum.rows += part.rows;
+    sum.target_sum += part.target_sum;
+    sum.target_squares += part.target_squares;
+    for (std::size_t i = 0; i < sum.class_counts.size(); ++i)
+      sum.class_counts[i] += part.class_counts[i];
+  }
+  return sum;
+}
+
+std::vector<std::uint64_t> Manifest::partition_sizes() const {
+  std::vector<std::uint64_t> sizes;
+  for (const Part& part : partitions) sizes.push_back(part.rows);
+  return sizes;
+}
+
 std::string Manifest::inputs() const {
   Sha256 hash;
-  for (const Part* part : {&train, &validation})
-    hash.update(part->inputs_sha256 + part->targets_sha256);
+  for (const Part& part : partitions) hash.update(part.inputs_sha256 + part.targets_sha256);
+  hash.update(validation.inputs_sha256 + validation.targets_sha256);
   Json json{{"checksum", hash.hex().substr(0, 16)}};
   json.update(to_json(schema));
   return json.dump();
@@ -66,9 +90,11 @@ std::string to_json_text(const Manifest& manifest) {
   Json notes = Json::array();
   for (const ColumnNote& note : manifest.notes)
     notes.push_back({{"column", note.column}, {"text", note.text}, {"warning", note.is_warning}});
+  Json partitions = Json::array();
+  for (const Part& part : manifest.partitions) partitions.push_back(part_json(part));
   const Json json{{"format", kManifestFormat},
                   {"notes", std::move(notes)},
-                  {manifest.train.name, part_json(manifest.train)},
+                  {"partitions", std::move(partitions)},
                   {manifest.validation.name, part_json(manifest.validation)},
                   {"schema", to_json(manifest.schema)}};
   return json.dump(1, ' ', false, Json::error_handler_t::replace) + "\n";
@@ -84,8 +110,9 @@ Result<Manifest> parse_manifest(std::string_view text) {
     auto schema = schema_from_json(json.at("schema"));
     if (!schema) return invalid;
     Manifest manifest{.schema = std::move(*schema)};
-    read_part(json, manifest.train);
-    read_part(json, manifest.validation);
+    for (const Json& part : json.at("partitions"))
+      manifest.partitions.push_back(read_part(part, partition_name(manifest.partitions.size())));
+    manifest.validation = read_part(json.at("validation"), manifest.validation.name);
     for (const Json& note : json.at("notes"))
       manifest.notes.push_back({note.at("column"), note.at("text"), note.at("warning")});
     if (is_consistent(manifest)) return manifest;
@@ -102,17 +129,22 @@ std::filesystem::path manifest_file(const std::filesystem::path& folder) {
 // A folder of images may have a manifest.json of its own.
 bool is_prepared(const std::filesystem::path& folder) {
   const auto files = store::list_folder(folder).value_or(std::vector<std::filesystem::path>{});
-  return std::ranges::any_of(files,
-                             [](auto& file) { return file.string().ends_with("-inputs.npy"); });
+  const auto has_inputs = [](auto& file) { return file.string().ends_with("-inputs.npy"); };
+  return std::ranges::any_of(files, has_inputs) || read_manifest(folder).has_value();
 }
 
 Result<Manifest> read_manifest(const std::filesystem::path& folder) {
+  if (store::is_missing(manifest_file(folder))) {
+    return fail(Code::NotFound, "this file is missing",
+                "copy it here. If `paceline partition` was interrupted, type that command again",
+                manifest_file(folder).string());
+  }
   const auto manifest = store::read_file(manifest_file(folder)).and_then(parse_manifest);
   return manifest ? manifest : fail_at(manifest.error(), manifest_file(folder).string());
 }
 
 Baseline baseline_of(const Manifest& manifest) {
-  const Part& train = manifest.train;
+  const Part train = manifest.training_set();
   const Part& validation = manifest.validation;
   if (validation.rows == 0) return {};
   const auto train_rows = static_cast<double>(train.rows);

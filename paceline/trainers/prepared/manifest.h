@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "paceline/base/result.h"
+#include "paceline/protocol/messages.h"
 #include "paceline/trainers/tabular/encoder.h"
 #include "paceline/trainers/tabular/schema.h"
 
@@ -18,8 +19,13 @@
 //                            uint8 or float32 [rows, channels, height, width] with pixels
 //   NAME-targets.npy         float32 [rows] with classes, or standardized targets
 //
-// The parts are called "train" and "validation".
+// The parts are called "partition-0", "partition-1" and so on, and "validation". The training set
+// is the concatenation of the partitions (ADR 32). A host's folder may lack some parts.
 namespace paceline::train {
+
+using protocol::kMaxPartitions;
+
+std::string partition_name(std::size_t index);
 
 struct Part {
   std::string name;
@@ -37,10 +43,13 @@ struct Part {
 
 struct Manifest {
   Schema schema;
-  Part train = {"train"};
+  std::vector<Part> partitions = {};  // From 1 to kMaxPartitions, and none is empty.
   Part validation = {"validation"};
   std::vector<ColumnNote> notes = {};
 
+  // Returns the sums of the partitions' rows and statistics. That part has no files.
+  Part training_set() const;
+  std::vector<std::uint64_t> partition_sizes() const;  // [partitions] Rows.
   // Returns the schema with a checksum of all data. Workers and checkpoints carry this text, so a
   // run refuses a worker or a resume with other data.
   std::string inputs() const;

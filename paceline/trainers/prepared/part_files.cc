@@ -30,8 +30,24 @@ std::vector<std::uint64_t> inputs_shape(const Schema& schema, std::uint64_t rows
 
 tl::unexpected<Error> damaged_file(const fs::path& file, std::string what) {
   return fail(Code::Corruption, std::move(what),
-              "copy the folder again, or train on the original files", file.string());
+              "copy the file again, or train on the original files", file.string());
 }
+
+tl::unexpected<Error> foreign_file(const fs::path& file) {
+  return damaged_file(file, "the file is damaged, or belongs to another data set");
+}
+
+std::uint64_t npy_bytes(std::string_view dtype, const std::vector<std::uint64_t>& shape) {
+  std::uint64_t bytes = dtype == kNpyUint8 ? 1 : sizeof(float);
+  for (const std::uint64_t side : shape) bytes *= side;
+  return npy_header(dtype, shape).size() + bytes;
+}
+
+std::uint64_t inputs_bytes(const Part& part, const Schema& schema) {
+  return npy_bytes(inputs_dtype(schema), inputs_shape(schema, part.rows));
+}
+
+std::uint64_t targets_bytes(const Part& part) { return npy_bytes(kNpyFloat32, {part.rows}); }
 
 Result<std::string> sha256_of_file(const fs::path& file) {
   return os::map_file(file.string()).map([](const Payload& bytes) {
@@ -58,8 +74,7 @@ Status verify_file(const fs::path& file, const std::string& expected) {
   if (store::read_file(record_of(file)) == cat(expected, " ", os::stamp_of(file))) return {};
   const auto sha256 = hash_and_record(file);
   if (!sha256) return fail(sha256.error());
-  if (*sha256 == expected) return {};
-  return damaged_file(file, "the file is damaged, or belongs to another data set");
+  return *sha256 == expected ? Status{} : foreign_file(file);
 }
 
 bool is_aligned(std::span<const std::byte> bytes) {
@@ -122,8 +137,7 @@ void PartWriter::write_headers() {
 Status PartWriter::check() const {
   if (inputs_ && targets_) return {};
   return fail(Code::Refused, cat("the prepared data cannot be written: ", std::strerror(errno)),
-              "free some disk space, or choose another disk with --set run.dir=FOLDER",
-              folder_.parent_path().string());
+              "free some disk space, or choose a folder on another disk", folder_.string());
 }
 
 Status PartWriter::add(std::span<const float> values, float target) {
@@ -161,6 +175,35 @@ Result<Part> PartWriter::finish() {
   part_.inputs_sha256 = *inputs_sha256;
   part_.targets_sha256 = *targets_sha256;
   return part_;
+}
+
+std::uint64_t bytes_of(const Part& part, const Schema& schema) {
+  return inputs_bytes(part, schema) + targets_bytes(part);
+}
+
+Result<bool> has_part(const fs::path& folder, const Part& part, const Schema& schema) {
+  const fs::path inputs = folder / part.inputs_file();
+  const fs::path targets = folder / part.targets_file();
+  if (store::is_missing(inputs) && store::is_missing(targets)) return false;
+  for (const auto& [file, bytes] :
+       {std::pair{inputs, inputs_bytes(part, schema)}, {targets, targets_bytes(part)}}) {
+    if (store::is_missing(file)) {
+      return fail(Code::NotFound, cat("this file is missing, but ", part.name, " needs both files"),
+                  "copy it here, or delete the other one", file.string());
+    }
+    // A file that cannot be examined fails later, with the reason.
+    std::error_code error;
+    if (fs::file_size(file, error) != bytes && !error) return foreign_file(file);
+  }
+  return true;
+}
+
+void remove_part(const fs::path& folder, const Part& part) {
+  std::error_code error;
+  for (const fs::path& file : {folder / part.inputs_file(), folder / part.targets_file()}) {
+    fs::remove(file, error);
+    fs::remove(record_of(file), error);
+  }
 }
 
 Status verify_part(const fs::path& folder, const Part& part) {

@@ -36,6 +36,16 @@ class PartWriter {
   std::vector<char> bytes_;
 };
 
+// Returns the size of both files.
+std::uint64_t bytes_of(const Part& part, const Schema& schema);
+
+// Returns whether the folder has the part's files, without reading them. It is an error if only one
+// of them is there, or if a file has the wrong size.
+Result<bool> has_part(const std::filesystem::path& folder, const Part& part, const Schema& schema);
+
+// Deletes the files and the records of their checks, as far as they exist.
+void remove_part(const std::filesystem::path& folder, const Part& part);
+
 // Compares the files with their checksums. It reads only files that have changed since the last
 // check, or that were copied.
 Status verify_part(const std::filesystem::path& folder, const Part& part);

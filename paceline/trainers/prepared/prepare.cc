@@ -19,32 +19,40 @@ namespace {
 namespace fs = std::filesystem;
 
 // Raise it when the same input gives other files, so that no run reuses the old ones.
-constexpr int kConversionVersion = 1;
+constexpr int kConversionVersion = 2;
 
 Result<PreparedData> open_prepared(const fs::path& folder) {
-  auto manifest = read_manifest(folder);
-  if (!manifest) return fail(manifest.error());
-  for (const Part* part : {&manifest->train, &manifest->validation}) {
-    if (auto ok = verify_part(folder, *part); !ok) return fail(ok.error());
+  auto data = find_parts(folder);
+  if (!data) return data;
+  const Manifest& manifest = data->manifest;
+  if (auto ok = data->has_validation ? verify_part(folder, manifest.validation) : Status{}; !ok)
+    return fail(ok.error());
+  // On a shared disk, the run decides which partitions this host reads.
+  if (data->holds_all() && manifest.partitions.size() > 1) return data;
+  for (const std::uint32_t index : data->held) {
+    if (auto ok = verify_part(folder, manifest.partitions[index]); !ok) return fail(ok.error());
   }
-  return PreparedData{store::absolute_path(folder), std::move(*manifest)};
+  return data;
 }
 
-// Returns a text that changes whenever the file changes, or an image in the folder.
-Result<std::string> stamp_of_input(const fs::path& path) {
-  std::error_code error;
-  if (fs::is_regular_file(path, error)) return os::stamp_of(path);
-  if (store::is_missing(path))
-    return fail(Code::NotFound, "there is no such file or folder", "check the path", path.string());
-  if (fs::is_other(path, error)) {
-    return fail(Code::NotFound, "the data is read twice, so it cannot be a pipe or a device",
-                "save the data in a file", path.string());
+// A conversion that has lost its validation files is made again.
+std::optional<PreparedData> reuse_conversion(const fs::path& folder) {
+  auto data = open_prepared(folder);
+  return data && data->has_validation ? std::optional(std::move(*data)) : std::nullopt;
+}
+
+Status check_no_surplus_partition(const fs::path& folder, std::size_t partitions) {
+  for (const fs::path& file : store::list_folder(folder).value_or(std::vector<fs::path>{})) {
+    const std::string name = file.filename().string();
+    const std::vector<std::string_view> words = split(name, '-');
+    if (words.size() != 3 || words[0] != "partition" || !name.ends_with(".npy")) continue;
+    if (parse_uint(words[1]).value_or(0) < partitions) continue;
+    return fail(Code::Corruption,
+                cat("the file belongs to another data set, because manifest.json lists only ",
+                    counted(partitions, "partition")),
+                "delete the file, or copy the right manifest.json", file.string());
   }
-  return list_images(fs::weakly_canonical(path, error).string()).map([](const ImageListing& all) {
-    Sha256 hash;
-    for (const std::string& image : all.paths) hash.update(cat(image, '\0', os::stamp_of(image)));
-    return hash.hex();
-  });
+  return {};
 }
 
 // Returns a name such as "titanic-3f9a0c71d2e4b658".
@@ -93,29 +101,6 @@ Result<os::Fd> lock_preparations(const fs::path& cache, double seconds,
   return lock;
 }
 
-Result<std::optional<Schema>> given_schema(const store::RunSpec::Data& data) {
-  if (data.schema.empty()) return std::nullopt;
-  const auto schema = parse_schema(data.schema);
-  if (!schema) return fail_at(schema.error(), "data.schema");
-  if (schema->image.has_value() == (data.name == "images")) return *schema;
-  return fail(Code::InvalidArgument,
-              cat("the earlier model was trained on ", schema->image ? "images" : "a table"),
-              "give data of that kind", "--init-from");
-}
-
-Status convert(const store::RunSpec& spec, const fs::path& draft,
-               const OnProgress& on_progress) try {
-  const auto schema = given_schema(spec.data);
-  if (!schema) return fail(schema.error());
-  const Conversion conversion{spec.data, spec.run.seed, *schema, draft, on_progress};
-  const auto manifest = (spec.data.name == "images" ? convert_images : convert_table)(conversion);
-  if (!manifest) return fail(manifest.error());
-  return store::write_file(manifest_file(draft), to_json_text(*manifest));
-} catch (const std::bad_alloc&) {
-  return fail(Code::Refused, "the memory does not suffice to prepare the data",
-              "use fewer columns, or smaller images", spec.data.path);
-}
-
 // The caller holds the lock. So an existing draft is what an interrupted process has left.
 Status convert_into(const store::RunSpec& spec, const fs::path& folder,
                     const OnProgress& on_progress) {
@@ -124,7 +109,11 @@ Status convert_into(const store::RunSpec& spec, const fs::path& folder,
   fs::remove_all(draft, error);
   fs::create_directory(draft, error);
   if (error) return unwritable(draft, error);
-  Status done = convert(spec, draft, on_progress);
+  Status done =
+      convert(spec, {.files = {spec.data.path}}, draft, on_progress).and_then([&](auto manifest) {
+        return store::write_file(manifest_file(draft), to_json_text(manifest));
+      });
+  // The input may also have changed while this process waited for the lock.
   if (done && folder_name(spec) != folder.filename().string()) {
     done = fail(Code::Corruption, "the data has changed while it was read",
                 "start again when it is complete", spec.data.path);
@@ -140,6 +129,30 @@ Status convert_into(const store::RunSpec& spec, const fs::path& folder,
 
 }  // namespace
 
+Result<PreparedData> find_parts(const fs::path& folder) {
+  auto manifest = read_manifest(folder);
+  if (!manifest) return fail(manifest.error());
+  PreparedData data{store::absolute_path(folder), std::move(*manifest)};
+  const Schema& schema = data.manifest.schema;
+  const std::vector<Part>& partitions = data.manifest.partitions;
+  if (auto ok = check_no_surplus_partition(folder, partitions.size()); !ok) return fail(ok.error());
+  for (std::uint32_t index = 0; index < partitions.size(); ++index) {
+    const auto is_held = has_part(folder, partitions[index], schema);
+    if (!is_held) return fail(is_held.error());
+    if (*is_held) data.held.push_back(index);
+  }
+  if (data.held.empty()) {
+    return fail(Code::NotFound, "this folder has a manifest, but no partition",
+                "copy this host's files partition-K-inputs.npy and partition-K-targets.npy here. "
+                "`paceline partition FOLDER --hosts N` lists them",
+                folder.string());
+  }
+  const auto has_validation = has_part(folder, data.manifest.validation, schema);
+  if (!has_validation) return fail(has_validation.error());
+  data.has_validation = *has_validation;
+  return data;
+}
+
 Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_progress) {
   if (spec.data.path.empty())
     return fail(Code::InvalidArgument, "the run trains on your own files", "add --data PATH");
@@ -147,10 +160,10 @@ Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_pr
   const auto name = folder_name(spec);
   if (!name) return fail(name.error());
   const fs::path folder = fs::path(spec.run.dir) / "prepared" / *name;
-  if (auto reused = open_prepared(folder)) return reused;
+  if (auto reused = reuse_conversion(folder)) return *reused;
   const auto lock = lock_preparations(folder.parent_path(), spec.cluster.join_timeout, on_progress);
   if (!lock) return fail(lock.error());
-  if (auto reused = open_prepared(folder)) return reused;
+  if (auto reused = reuse_conversion(folder)) return *reused;
   return convert_into(spec, folder, on_progress).and_then([&] { return open_prepared(folder); });
 }
 

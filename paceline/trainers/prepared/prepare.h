@@ -1,9 +1,11 @@
 #pragma once
 
+#include <cstdint>
 #include <filesystem>
 #include <functional>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "paceline/base/result.h"
 #include "paceline/store/run_spec.h"
@@ -17,12 +19,22 @@ using OnProgress = std::function<void(std::string_view activity, double share)>;
 struct PreparedData {
   std::filesystem::path folder;
   Manifest manifest;
+  std::vector<std::uint32_t> held = {};  // The partitions in the folder, ascending. At least one.
+  bool has_validation = false;           // Whether the folder has the validation files.
+
+  bool holds_all() const { return held.size() == manifest.partitions.size(); }
 };
+
+// Reads the manifest, and looks which parts the folder has. It reads no samples.
+Result<PreparedData> find_parts(const std::filesystem::path& folder);
 
 // Returns the prepared data set for the spec's section [data], whose name is "table" or "images".
 // run.seed decides the validation split.
 //
-// If data.path is a prepared data set, this only verifies it. Otherwise the result lies in
+// If data.path is a prepared data set, this only verifies its files. If the folder has all of
+// several partitions, it leaves those to the workers.
+//
+// Otherwise the result has one partition, and lies in
 // RUN.DIR/prepared, in a folder that is named after the input's files and the options. If that
 // folder is missing or damaged, this converts the input. The folder gets its name last, so an
 // interrupted conversion leaves nothing that looks whole. Processes that share the disk wait for

@@ -13,6 +13,7 @@
 #include "paceline/base/text.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/prepared/conversion.h"
+#include "paceline/trainers/prepared/data_set.h"
 #include "paceline/trainers/tabular/npy.h"
 #include "tests/fuzz/trainers/prepared/manifest_fuzz_target.h"
 
@@ -171,7 +172,7 @@ TEST_F(Prepare, CountsTheRowsThatItLeavesOut) {
                : i == 4 ? "1e9"
                         : cat(i * 0.5));
   }));
-  EXPECT_EQ(data.manifest.train.rows + data.manifest.validation.rows, 196U);
+  EXPECT_EQ(data.manifest.partitions[0].rows + data.manifest.validation.rows, 196U);
   EXPECT_THAT(note(data, "y"), AllOf(HasSubstr("2 rows left out without a label"),
                                      HasSubstr("'tbd' at t.csv:5"), HasSubstr("'1e9' at t.csv:6")));
   EXPECT_NEAR(data.manifest.schema.target.scale, 29, 2);
@@ -183,7 +184,7 @@ TEST_F(Prepare, EncodesByTheTrainingRowsAlone) {
   spec_.data.validation_path = write("v.csv", "y,c,x\nb,red,100\na,new,\n");
   const PreparedData data = load("x,c,y\n1,red,a\n3,red,b\n1,blue,a\n3,blue,a\n,blue,b\n");
   // The inputs are x, whether x is missing, blue and red.
-  EXPECT_THAT(samples(data, data.manifest.train),
+  EXPECT_THAT(samples(data, data.manifest.partitions[0]),
               ElementsAre(ElementsAre(-1, 0, 0, 1, 0), ElementsAre(1, 0, 0, 1, 1),
                           ElementsAre(-1, 0, 1, 0, 0), ElementsAre(1, 0, 1, 0, 0),
                           ElementsAre(0, 1, 1, 0, 1)));
@@ -202,12 +203,12 @@ TEST_F(Prepare, ARandomSplitHasEachRowOnceAndKeepsItsRowsOutOfTheStatistics) {
   std::set<double> seen;
   double squares = 0;
   double errors = 0;
-  for (const Part* part : {&data.manifest.train, &data.manifest.validation}) {
+  for (const Part* part : {&data.manifest.partitions[0], &data.manifest.validation}) {
     for (const std::vector<float>& row : samples(data, *part)) {
       const double i = std::round(schema.features[0].restored(row[0]) - 0.5);
       EXPECT_NEAR(schema.target.restored(row[1]), i * i, 1e-3);
       seen.insert(i);
-      part == & data.manifest.train ? squares += row[0] * row[0] : errors += row[1] * row[1];
+      part == &data.manifest.partitions[0] ? squares += row[0] * row[0] : errors += row[1] * row[1];
     }
   }
   EXPECT_EQ(seen.size(), 50U);
@@ -249,7 +250,7 @@ TEST_F(Prepare, ReusesOnlyWholeDataOfTheSameInputAndOptions) {
   EXPECT_EQ(conversions_, 1);
 
   // The damaged file keeps its size and its time.
-  const fs::path inputs = first.folder / first.manifest.train.inputs_file();
+  const fs::path inputs = first.folder / first.manifest.partitions[0].inputs_file();
   std::string bytes = store::read_file(inputs).value();
   const auto time = fs::last_write_time(inputs);
   bytes.back() ^= 1;
@@ -258,7 +259,7 @@ TEST_F(Prepare, ReusesOnlyWholeDataOfTheSameInputAndOptions) {
   store::RunSpec copied = spec_;
   copied.data.path = first.folder;
   EXPECT_THAT(to_string(prepare(copied, {}).error()),
-              HasSubstr("train-inputs.npy: the file is damaged"));
+              HasSubstr("partition-0-inputs.npy: the file is damaged"));
   EXPECT_EQ(prepared().value().manifest, first.manifest);
   EXPECT_EQ(conversions_, 2);
   EXPECT_EQ(prepare(copied, {}).value().manifest, first.manifest);
@@ -276,7 +277,7 @@ TEST_F(Prepare, AnInterruptedConversionLeavesNothingThatLooksWhole) {
     if (activity.starts_with("encoding") && ++calls == 2) throw std::runtime_error("interrupted");
   };
   EXPECT_THROW((void)prepare(spec_, interrupt), std::runtime_error);
-  EXPECT_EQ(prepared().value().manifest.train.rows, 540U);
+  EXPECT_EQ(prepared().value().manifest.partitions[0].rows, 540U);
   EXPECT_EQ(conversions_, 1);
 
   spec_.run.seed = 2;
@@ -288,9 +289,9 @@ TEST_F(Prepare, MappingRefusesAClassThatTheModelLacks) {
   const PreparedData data = load(table("x,y", 30, [](int i) { return cat(i % 4, ",", i % 3); }));
   Schema fewer = data.manifest.schema;
   fewer.labels.pop_back();
-  EXPECT_THAT(map_part(data.folder, data.manifest.train, fewer).error().what,
+  EXPECT_THAT(map_part(data.folder, data.manifest.partitions[0], fewer).error().what,
               HasSubstr("invalid class"));
-  Part longer = data.manifest.train;
+  Part longer = data.manifest.partitions[0];
   ++longer.rows;
   EXPECT_EQ(map_part(data.folder, longer, data.manifest.schema).error().code, Code::Corruption);
 }
@@ -317,7 +318,8 @@ TEST_F(Prepare, AFolderOfImagesEqualsItsArrayAndNamesACorruptImage) {
                                          std::string(reinterpret_cast<char*>(classes.data()), 80));
   EXPECT_EQ(kind_of_files(spec_.data.path, false), "images");
   const PreparedData array = prepared().value();
-  EXPECT_EQ(samples(array, array.manifest.train), samples(folder, folder.manifest.train));
+  EXPECT_EQ(samples(array, array.manifest.partitions[0]),
+            samples(folder, folder.manifest.partitions[0]));
 }
 
 TEST_F(Prepare, TheFoldersTrainAndTestAreNoClasses) {
@@ -326,6 +328,127 @@ TEST_F(Prepare, TheFoldersTrainAndTestAreNoClasses) {
   spec_.data = {.name = "images", .path = top_ / "p"};
   EXPECT_THAT(prepared().error().fix,
               AllOf(HasSubstr("p/Training --validation "), HasSubstr("p/seg_test")));
+}
+
+// The target of row i is i, so each sample tells where it comes from.
+class Partition : public Prepare {
+ protected:
+  Partition() {
+    spec_.data.task = store::LearningTask::Regression;
+    spec_.sync.policy = "bsp";
+    spec_.data.prepared = out_;
+  }
+
+  std::string write_rows(const std::string& name, int first, int count) const {
+    return write(name, table("x,y", count, [&](int i) { return cat(i % 7, ",", first + i); }));
+  }
+  Result<Manifest> split(
+      const Partitioning& how, const OnProgress& on_progress = [](auto, auto) {}) {
+    spec_.data.partitions = static_cast<std::uint32_t>(how.partitions());
+    return partition(spec_, how, out_, on_progress);
+  }
+  std::vector<int> rows_of(const Manifest& manifest, const Part& part) const {
+    std::vector<int> rows;
+    for (const std::vector<float>& sample : samples({out_, manifest}, part))
+      rows.push_back(static_cast<int>(std::lround(manifest.schema.target.restored(sample.back()))));
+    return rows;
+  }
+  std::string refusal() const {
+    const auto set = open_training_set(spec_);
+    return set ? "" : to_string(set.error());
+  }
+
+  fs::path out_ = top_ / "parts";
+};
+
+TEST_F(Partition, ShufflesEachRowIntoOnePartAndLimitsTheValidationSet) {
+  const Partitioning how{{write_rows("a.csv", 0, 400), write_rows("b.csv", 400, 600)}, 7, 20};
+  const Manifest manifest = split(how).value();
+  EXPECT_EQ(manifest.partition_sizes(), std::vector<std::uint64_t>(7, 140));
+  const std::vector<int> validation = rows_of(manifest, manifest.validation);
+  ASSERT_EQ(validation.size(), 20U);
+  EXPECT_GT(validation.back(), 950);
+  std::set<int> seen(validation.begin(), validation.end());
+  for (const Part& part : manifest.partitions) {
+    const std::vector<int> rows = rows_of(manifest, part);
+    EXPECT_NEAR(rows[70], 500, 10);  // Each partition has its share of a sorted file.
+    seen.insert(rows.begin(), rows.end());
+  }
+  EXPECT_EQ(seen.size(), 1000U);
+
+  // An earlier model's schema needs no profile, and gives the same parts.
+  fs::remove_all(out_);
+  spec_.data.schema = to_json(manifest.schema).dump();
+  EXPECT_EQ(split(how).value().inputs(), manifest.inputs());
+  fs::remove_all(out_);
+  spec_.data.validation = 0;
+  const std::string first = split(how).value().inputs();
+  fs::remove_all(out_);
+  ++spec_.run.seed;
+  EXPECT_NE(split(how).value().inputs(), first);
+}
+
+TEST_F(Partition, KeepsFilesOfOneClassEachUnderOneSchema) {
+  spec_.data = {.name = "table", .target = "y", .validation = 0};
+  Partitioning how{{write("a.csv", "x,y\n1,oak\n1,oak\n"), write("b.csv", "x,y\n3,ash\n")}, {}};
+  const Manifest manifest = split(how).value();
+  EXPECT_THAT(manifest.partitions[0].class_counts, ElementsAre(0, 2));
+  EXPECT_THAT(manifest.partitions[1].class_counts, ElementsAre(1, 0));
+  fs::remove_all(out_);
+  how.files.push_back(write("c.csv", "y,x\nash,2\n"));
+  EXPECT_THAT(to_string(split(how).error()), HasSubstr("c.csv: it has the column 'y' where"));
+  write("c.csv", "x,y\n2,\n");
+  EXPECT_THAT(to_string(split(how).error()), HasSubstr("c.csv: no sample is left"));
+  EXPECT_FALSE(fs::exists(out_));
+}
+
+TEST_F(Partition, ReplacesOnlyItsOwnDraft) {
+  const std::string file = write_rows("a.csv", 0, 600);
+  const auto interrupt = [](std::string_view activity, double) {
+    if (activity.starts_with("encoding")) throw std::runtime_error("interrupted");
+  };
+  EXPECT_THROW((void)split({{file}, 5}, interrupt), std::runtime_error);
+  EXPECT_THAT(refusal(), HasSubstr("manifest.json: this file is missing"));
+  ASSERT_TRUE(split({{file}, 2}));
+  EXPECT_THAT(split({{file}, 3}).error().what, HasSubstr("not empty"));
+  EXPECT_THAT(find_parts(out_).value().held, ElementsAre(0, 1));
+}
+
+TEST_F(Partition, AHostReadsOnlyWhatItHoldsAndNamesEachFault) {
+  const Manifest manifest = split({{write_rows("a.csv", 0, 100)}, 3}).value();
+  const auto copy = [&](const char* from, const char* to) {
+    fs::copy_file(out_ / from, out_ / to, fs::copy_options::overwrite_existing);
+  };
+  copy("partition-0-targets.npy", "partition-1-targets.npy");
+
+  // With all partitions, the damage shows only at the first use.
+  const TrainingSet all = open_training_set(spec_).value();
+  const auto open = [](const TrainingSet& set, std::uint64_t sample) {
+    const Status opened = set.open_samples({&sample, 1});
+    return opened ? "" : to_string(opened.error());
+  };
+  EXPECT_EQ(open(all, 29) + open(all, 60), "");
+  EXPECT_THAT(open(all, 30), HasSubstr("partition-1-targets.npy: the file is damaged"));
+  EXPECT_THAT(open(all, 90), HasSubstr("sample 90"));
+
+  remove_part(out_, manifest.partitions[0]);
+  remove_part(out_, manifest.validation);
+  EXPECT_THAT(refusal(), HasSubstr("partition-1-targets.npy: the file is damaged"));
+  fs::remove(out_ / "partition-1-targets.npy");
+  EXPECT_THAT(refusal(), HasSubstr("partition-1-targets.npy: this file is missing"));
+  remove_part(out_, manifest.partitions[1]);
+  const TrainingSet own = open_training_set(spec_).value();
+  EXPECT_THAT(own.partitions.held, ElementsAre(2));
+  EXPECT_THAT(open(own, 59), HasSubstr("partition-1, which is not here"));
+  float input = 0;
+  EXPECT_EQ(own.examples.read(61, &input), samples({out_, manifest}, manifest.partitions[2])[1][1]);
+
+  copy("partition-2-inputs.npy", "partition-3-inputs.npy");
+  EXPECT_THAT(refusal(), HasSubstr("partition-3-inputs.npy: the file belongs to another"));
+  remove_part(out_, {"partition-3"});
+  remove_part(out_, manifest.partitions[2]);
+  EXPECT_TRUE(is_prepared(out_));
+  EXPECT_THAT(refusal(), HasSubstr("a manifest, but no partition"));
 }
 
 TEST(Splitter, TakesOneValidationSampleFromEachStretch) {

@@ -21,6 +21,7 @@ class Training:
     workers: int
     servers: int
     step_floor_ms: list[float]  # One for each worker, or none.
+    stragglers: int | None  # It decides which host gets which partitions. With None, each host gets all data.
     report: str
     prints_json: bool
 

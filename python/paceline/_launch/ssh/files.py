@@ -105,7 +105,7 @@ class Files:
         return [name for name in self.sizes if name not in left]
 
     def confirm(self, hosts: Mapping[str, Iterable[str]], is_allowed: bool) -> None:
-        """Raises an error unless these hosts may have the files. `hosts` has the names of each host's own data."""
+        """Raises an error unless these hosts may have the files. `hosts` has the names that each host does not get."""
         for reason in sorted(set(self._left.values()) - {""}):
             left = [name for name, why in self._left.items() if why == reason]
             lines = [f"\n  {terminal.some(names, 3)}" for names in _by_folder(left)]

@@ -67,12 +67,13 @@ def launch(request: Request, scratch: Path) -> int:
     files = Files(Path.cwd(), Path(request.runs))
     if request.on.endswith(".toml"):  # It may hold one host's secrets.
         files = files.without([os.path.relpath(request.on), os.path.relpath(os.path.realpath(request.on))])
-    inputs = Inputs(request.training) if request.training else None
+    inputs = Inputs(request.training, names) if request.training else None
     if inputs:
         files = inputs.select(files)
         inputs.check(files, hosts, request.yes)
     packages = Environment(request.remote_python, request.remote_wheel, scratch, request.hf_cache)
-    files.confirm({host.name: host.settings.data for host in hosts}, request.yes)
+    unsent = {host.name: [*host.settings.data, *(inputs.unneeded(host) if inputs else [])] for host in hosts}
+    files.confirm(unsent, request.yes)
     log_in(hosts)
 
     invitation = scratch / "invitation"

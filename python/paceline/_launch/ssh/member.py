@@ -219,7 +219,8 @@ class Member:
                 if is_reserved and not stop:
                     # After a reboot the copy stays, because the user may have edited the script meanwhile.
                     if not is_ours:
-                        workspace.update(self._run.files)
+                        unneeded = self._run.inputs.unneeded(self._host) if self._run.inputs else []
+                        workspace.update(self._run.files.without(unneeded))
                     return self._join(workspace)
             if stop != said:
                 way_out = f". To let that run save and end, type `{stop}`" if stop else ""

@@ -17,6 +17,7 @@ inline void fuzz_manifest(std::string_view bytes) {
   PACELINE_CHECK(parse_manifest(to_json_text(*manifest)) == *manifest, "it survives its JSON");
   PACELINE_CHECK(parse_schema(manifest->inputs()) == schema, "a checkpoint has the schema");
   (void)baseline_of(*manifest);
+  for (const Part& part : manifest->partitions) (void)bytes_of(part, schema);
   std::vector<float> inputs(static_cast<std::size_t>(schema.input_shape().size()));
   std::vector<float> codes;
   for (const Column& feature : schema.features) codes.push_back(feature.standardized(1));

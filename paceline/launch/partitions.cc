@@ -1,0 +1,88 @@
+#include "paceline/launch/partitions.h"
+
+#include <algorithm>
+#include <cstdint>
+
+#include "paceline/algo/coding/registry.h"
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
+#include "paceline/trainers/prepared/prepare.h"
+#include "paceline/trainers/tabular/cells.h"
+
+namespace paceline::launch {
+namespace {
+
+using core::name_partitions;
+
+std::vector<std::uint32_t> absent_partitions(const train::PreparedData& data) {
+  std::vector<std::uint32_t> absent;
+  for (std::uint32_t index = 0; index < data.manifest.partitions.size(); ++index) {
+    if (!std::ranges::binary_search(data.held, index)) absent.push_back(index);
+  }
+  return absent;
+}
+
+bool lacks_validation(const train::PreparedData& data) {
+  return !data.has_validation && data.manifest.validation.rows > 0;
+}
+
+}  // namespace
+
+void use_prepared_folder(store::RunSpec& spec, const std::string& folder) {
+  spec.data.prepared = folder;
+  if (train::find_parts(folder).map(&train::PreparedData::has_validation).value_or(true)) return;
+  spec.train.evaluate = false;
+  spec.train.patience = 0;
+  spec.train.target_accuracy.reset();
+  spec.train.stop_at_target = false;
+}
+
+Status check_holdings(const store::RunSpec& spec, Workers workers) {
+  const auto data = train::find_parts(spec.data.prepared);
+  if (!data) return fail(data.error());
+  if (const std::size_t count = data->manifest.partitions.size(); count != spec.data.partitions) {
+    return fail(Code::InvalidArgument,
+                cat(spec.data.path, " has ", train::counted(count, "partition"),
+                    ", but the run has data.partitions = ", spec.data.partitions),
+                "all machines need the same manifest.json from `paceline partition`",
+                "data.partitions");
+  }
+  if (data->holds_all()) return {};
+  const std::string lacks =
+      cat(spec.data.path, " lacks ", name_partitions(absent_partitions(*data)));
+  if (!spec.splits_data()) {
+    const bool has_code = spec.code.scheme != "none";
+    return fail(Code::InvalidArgument,
+                cat(lacks, ", but ", has_code ? spec.code.scheme : spec.sync.policy,
+                    " needs all data on each machine"),
+                "copy all partitions here, or train with --sync bsp or --code frc:s=1",
+                has_code ? "code.scheme" : "sync.policy");
+  }
+  if (workers == Workers::MayGrow) return {};
+  return fail(Code::InvalidArgument, cat(lacks, ", and no other machine can join"),
+              "add --open, or copy all partitions here", "data.path");
+}
+
+std::optional<std::uint32_t> stragglers_of_partitions(const store::RunSpec& spec) {
+  if (!spec.splits_data() || spec.data.prepared.empty()) return std::nullopt;
+  return coding::repetition_stragglers(spec.code.scheme).value_or(0);  // BSP has no code.
+}
+
+std::vector<std::string> holdings_report(const store::RunSpec::Data& data) {
+  const auto parts = train::find_parts(data.prepared);
+  std::vector<std::string> notices;
+  if (!parts) return notices;
+  if (const std::size_t count = parts->manifest.partitions.size(); count > 1) {
+    notices.push_back(parts->holds_all() ? cat("this machine has all ", count, " partitions")
+                                         : cat("of ", count, " partitions, this machine has ",
+                                               name_partitions(parts->held)));
+  }
+  if (lacks_validation(*parts)) {
+    notices.push_back(cat(data.path,
+                          " lacks validation-*.npy. While this machine leads, the run "
+                          "evaluates nothing, and keeps no best model"));
+  }
+  return notices;
+}
+
+}  // namespace paceline::launch
