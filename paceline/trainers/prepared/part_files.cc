@@ -4,6 +4,7 @@
 #include <cerrno>
 #include <cmath>
 #include <cstring>
+#include <tuple>
 #include <utility>
 
 #include "paceline/base/hash.h"
@@ -75,6 +76,12 @@ Status verify_file(const fs::path& file, const std::string& expected) {
   const auto sha256 = hash_and_record(file);
   if (!sha256) return fail(sha256.error());
   return *sha256 == expected ? Status{} : foreign_file(file);
+}
+
+// A worker that has found the damage restarts, and must then stay out of the run.
+bool is_known_damaged(const fs::path& file, const std::string& expected) {
+  const std::string record = store::read_file(record_of(file)).value_or("");
+  return record.ends_with(cat(" ", os::stamp_of(file))) && !record.starts_with(expected);
 }
 
 bool is_aligned(std::span<const std::byte> bytes) {
@@ -185,8 +192,9 @@ Result<bool> has_part(const fs::path& folder, const Part& part, const Schema& sc
   const fs::path inputs = folder / part.inputs_file();
   const fs::path targets = folder / part.targets_file();
   if (store::is_missing(inputs) && store::is_missing(targets)) return false;
-  for (const auto& [file, bytes] :
-       {std::pair{inputs, inputs_bytes(part, schema)}, {targets, targets_bytes(part)}}) {
+  for (const auto& [file, bytes, sha256] :
+       {std::tuple{inputs, inputs_bytes(part, schema), part.inputs_sha256},
+        {targets, targets_bytes(part), part.targets_sha256}}) {
     if (store::is_missing(file)) {
       return fail(Code::NotFound, cat("this file is missing, but ", part.name, " needs both files"),
                   "copy it here, or delete the other one", file.string());
@@ -194,6 +202,7 @@ Result<bool> has_part(const fs::path& folder, const Part& part, const Schema& sc
     // A file that cannot be examined fails later, with the reason.
     std::error_code error;
     if (fs::file_size(file, error) != bytes && !error) return foreign_file(file);
+    if (is_known_damaged(file, sha256)) return foreign_file(file);
   }
   return true;
 }

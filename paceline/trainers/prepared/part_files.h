@@ -40,7 +40,7 @@ class PartWriter {
 std::uint64_t bytes_of(const Part& part, const Schema& schema);
 
 // Returns whether the folder has the part's files, without reading them. It is an error if only one
-// of them is there, or if a file has the wrong size.
+// of them is there, if a file has the wrong size, or if it has failed its last check.
 Result<bool> has_part(const std::filesystem::path& folder, const Part& part, const Schema& schema);
 
 // Deletes the files and the records of their checks, as far as they exist.

@@ -430,7 +430,10 @@ TEST_F(Partition, AHostReadsOnlyWhatItHoldsAndNamesEachFault) {
   EXPECT_EQ(open(all, 29) + open(all, 60), "");
   EXPECT_THAT(open(all, 30), HasSubstr("partition-1-targets.npy: the file is damaged"));
   EXPECT_THAT(open(all, 90), HasSubstr("sample 90"));
+  EXPECT_THAT(refusal(), HasSubstr("partition-1-targets.npy: the file is damaged"));
 
+  // With a subset, new damage shows at the start.
+  fs::remove(out_ / ".partition-1-targets.npy.verified");
   remove_part(out_, manifest.partitions[0]);
   remove_part(out_, manifest.validation);
   EXPECT_THAT(refusal(), HasSubstr("partition-1-targets.npy: the file is damaged"));
