@@ -79,6 +79,7 @@ nav:
           - how-to/choose-a-code.md
           - how-to/tables.md
           - how-to/images.md
+          - tutorial/partitioned-data.md
           - how-to/own-model.md
           - how-to/cpp-library.md
           - tutorial/write-a-policy.md
