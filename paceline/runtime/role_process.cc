@@ -259,7 +259,7 @@ Result<int> coordinate(RunProcess& process) {
   if (const auto& from = *checkpoint; from && start.term == 0)
     process.send(Notice{cat("resuming from ", from->position_text(), ": ", from->file)});
   auto options = store::coordinator_options(config);
-  if (start.has_trained) options.quorum = {};
+  if (start.has_trained) options.quorum = {.timeout = options.quorum.timeout};
   options.machines = start.machines;
   options.history = core::agent::history_of(start, process.job().generation, std::move(*checkpoint),
                                             process.job().before);

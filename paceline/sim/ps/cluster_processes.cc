@@ -60,7 +60,7 @@ void Cluster::start_coordinator(Pid pid, const core::agent::Spawn& spawn) {
   options.servers = start.servers;
   options.machines = start.machines;
   options.history = disk.history(spawn, start.rolls_back || coordinator_ == nullptr);
-  if (start.has_trained) options.quorum = {};
+  if (start.has_trained) options.quorum = {.timeout = options.quorum.timeout};
   auto role =
       std::make_unique<core::Leased<core::ps::Coordinator>>(start.lease, options, make_policy());
   core::ps::Coordinator& inner = role->inner();
