@@ -21,6 +21,11 @@ bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
   if (is_unread && map.stage == Stage::Restoring && parts_.children.living(kCoordinator))
     return true;
   if (stats == nullptr) return false;
+  // After a lost server, the planner has cleared this host's entry. The coordinator could read the
+  // checkpoint, so the next leader must know of it if this host fails too.
+  if (map.stage == Stage::Restoring && map.engine == Engine::ParameterServer &&
+      map.hosts.size() > 1)
+    map.find(parts_.self)->offer.checkpoint.raise_to(stats->checkpoints.newest);
   std::optional<SavedProgress> beyond = stats->checkpoints.awaits_beyond;
   if (!map.wants_checkpoints()) {
     for (const auto& [id, wait] : std::exchange(waits_, {})) {
