@@ -231,16 +231,6 @@ void multiply_blocks(const Factor& left, const Factor& right, const MatrixView<f
 
 }  // namespace
 
-std::vector<InstructionSet> supported_instruction_sets() {
-  std::vector<InstructionSet> sets = {InstructionSet::Baseline};
-#ifdef __x86_64__
-  if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma"))
-    sets.push_back(InstructionSet::Avx2);
-  if (__builtin_cpu_supports("avx512f")) sets.push_back(InstructionSet::Avx512);
-#endif
-  return sets;
-}
-
 bool has_fused_multiply_add(InstructionSet set) {
   return set != InstructionSet::Baseline || BaselineKernel::kIsFused;
 }

@@ -3,15 +3,10 @@
 #include <cstdint>
 #include <vector>
 
+#include "paceline/base/instruction_set.h"
 #include "paceline/base/matrix_view.h"
 
 namespace paceline::train {
-
-// Baseline is what every processor of the architecture has: SSE2 on x86-64, NEON on aarch64.
-enum class InstructionSet : std::uint8_t { Baseline, Avx2, Avx512 };
-
-// Lists the instruction sets of this processor. The last one is the fastest.
-std::vector<InstructionSet> supported_instruction_sets();
 
 // Returns whether the set rounds a * b + c only once. Avx2, Avx512 and NEON do.
 bool has_fused_multiply_add(InstructionSet set);
