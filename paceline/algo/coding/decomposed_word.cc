@@ -25,13 +25,6 @@ struct WordPart {
   std::span<const float> weights = {};
 };
 
-// The squares of tiny or huge gradients do not fit into float32.
-double norm_in_double(std::span<const float> values) {
-  double sum = 0;
-  for (const float value : values) sum += static_cast<double>(value) * static_cast<double>(value);
-  return std::sqrt(sum);
-}
-
 bool is_index_below(float value, std::uint64_t end) {
   return value >= 0 && static_cast<double>(value) < static_cast<double>(end) &&
          value == std::floor(value);
@@ -89,16 +82,13 @@ Result<std::vector<WordPart>> read_word(std::span<const float> word,
   return fail(Code::InvalidArgument, cat("the code word has ", word.size(), " excess values"));
 }
 
-void add_part(const WordPart& part, const TensorShape& shape, std::span<float> sum) {
-  if (part.is_plain) {
-    std::ranges::transform(sum, part.rows, sum.begin(), std::plus());
-    return;
-  }
-  // A chosen row gets the weight 1 for itself, so that one product makes all rows.
+// Returns the weights [rows, rank] of all rows. A chosen row gets the weight 1 for itself, so that
+// one product makes the whole matrix.
+std::vector<float> weights_of_all(const WordPart& part, std::size_t rows) {
   const std::size_t rank = part.indices.size();
-  std::vector<float> weights(shape.rows * rank);
+  std::vector<float> weights(rows * rank);
   std::size_t chosen = 0;
-  for (std::size_t row = 0; row < shape.rows; ++row) {
+  for (std::size_t row = 0; row < rows; ++row) {
     const std::span<float> of_row = std::span(weights).subspan(row * rank, rank);
     if (chosen < rank && static_cast<std::size_t>(part.indices[chosen]) == row) {
       of_row[chosen++] = 1;
@@ -106,18 +96,43 @@ void add_part(const WordPart& part, const TensorShape& shape, std::span<float> s
       std::ranges::copy(part.weights.subspan((row - chosen) * rank, rank), of_row.begin());
     }
   }
+  return weights;
+}
+
+void add_part(const WordPart& part, const TensorShape& shape, std::span<float> sum) {
+  if (part.is_plain) {
+    std::ranges::transform(sum, part.rows, sum.begin(), std::plus());
+    return;
+  }
+  const std::size_t rank = part.indices.size();
+  const std::vector<float> weights = weights_of_all(part, shape.rows);
   add_product({weights.data(), shape.rows, rank}, {part.rows.data(), rank, shape.columns},
               {sum.data(), shape.rows, shape.columns});
 }
 
+// Subtracts the rebuilt matrix in blocks of rows, which stay in the cache for both norms.
 bool gives_back(std::span<const float> written, std::span<const float> matrix,
                 const TensorShape& shape) {
+  constexpr std::size_t kBlockRows = 64;
   const auto part = read_part(written, shape);
   if (!part) return false;
-  std::vector<float> error(matrix.size());
-  std::ranges::transform(matrix, error.begin(), std::negate());
-  add_part(*part, shape, error);
-  return norm_in_double(error) <= kTolerance * norm_in_double(matrix);
+  const auto [p, q] = shape;
+  const std::size_t rank = part->indices.size();
+  std::vector<float> weights = weights_of_all(*part, p);
+  std::ranges::transform(weights, weights.begin(), std::negate());
+  double norm = 0;
+  double error = 0;
+  std::vector<float> block;
+  for (std::size_t first = 0; first < p; first += kBlockRows) {
+    const std::size_t rows = std::min(kBlockRows, p - first);
+    const auto values = matrix.subspan(first * q, rows * q);
+    block.assign(values.begin(), values.end());
+    norm = std::hypot(norm, norm_in_double(block));
+    add_product({weights.data() + first * rank, rows, rank}, {part->rows.data(), rank, q},
+                {block.data(), rows, q});
+    error = std::hypot(error, norm_in_double(block));
+  }
+  return error <= kTolerance * norm;
 }
 
 // Returns null if the matrix must be sent uncompressed.

@@ -76,6 +76,15 @@ TEST(DecomposedWord, StaysAccurateWithLongRows) {
   EXPECT_EQ(floats_sent(matrix_of(shape, 32, 1), shape, 32), 32U * (1150 - 32) + 33);
 }
 
+TEST(DecomposedWord, IsPlainIfOneRowDoesNotComeBack) {
+  const TensorShape shape{130, 33};
+  for (const std::size_t row : {3U, 66U, 129U}) {
+    std::vector<float> matrix = matrix_of(shape, 8, 1);
+    matrix[row * shape.columns] = 0.01F;  // This row was zero, and is too small to be chosen.
+    EXPECT_EQ(floats_sent(matrix, shape, 8), 1 + shape.size()) << "row " << row;
+  }
+}
+
 TEST(DecomposedWord, IsRefusedUnlessItFitsItsTensors) {
   const TensorShape shape{3, 3};
   const std::vector<float> word{2, /*indices*/ 0, 2, /*rows*/ 1, 2, 3, 4, 5, 6, /*weights*/ 10, 1};

@@ -17,29 +17,17 @@ constexpr double kRoundingNoise = 2e-7;
 // Returns [count, p], with `count` random mixtures of each row's values. The rows of the matrix
 // depend on each other as these short columns do.
 //
-// Long sums in float32 would cause most of the weights' error. So float32 adds up only a few
-// columns at a time, in blocks of rows that stay in the cache.
+// Long sums in float32 would cause most of the weights' error, so the result is in double
+// precision.
 Eigen::MatrixXd project_rows(std::span<const float> matrix, const TensorShape& shape,
                              std::size_t count) {
-  constexpr std::size_t kBlockRows = 128;
-  constexpr std::size_t kBlockColumns = 16;
   const auto [p, q] = shape;
   Rng rng = Rng(1).stream("interpolation");
   std::vector<float> mixtures(q * count);
   for (float& value : mixtures) value = static_cast<float>(rng.unit() - 0.5);
   Eigen::MatrixXd projection =
       Eigen::MatrixXd::Zero(static_cast<Eigen::Index>(count), static_cast<Eigen::Index>(p));
-  Eigen::MatrixXf part;
-  for (std::size_t i = 0; i < p; i += kBlockRows) {
-    const std::size_t rows = std::min(kBlockRows, p - i);
-    for (std::size_t j = 0; j < q; j += kBlockColumns) {
-      const std::size_t columns = std::min(kBlockColumns, q - j);
-      part.setZero(projection.rows(), static_cast<Eigen::Index>(rows));
-      add_product({&matrix[i * q + j], rows, columns, q}, {&mixtures[j * count], columns, count},
-                  {part.data(), rows, count});
-      projection.middleCols(static_cast<Eigen::Index>(i), part.cols()) += part.cast<double>();
-    }
-  }
+  add_product({matrix.data(), p, q}, {mixtures.data(), q, count}, {projection.data(), p, count});
   return projection;
 }
 
