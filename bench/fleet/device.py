@@ -58,4 +58,5 @@ class PacedDevice:
 
     def _spend(self, seconds: float) -> None:
         self._deadline += seconds
+        # The sleep is the emulated device's work. It leaves the two cores to the other hosts, as a GPU would.
         time.sleep(max(0, self._deadline - time.monotonic()))
