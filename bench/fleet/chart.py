@@ -26,7 +26,7 @@ def draw(results: Results, theme: str, path: pathlib.Path) -> None:
     longest = max((results.time_ratio(cell) for cell in cells_of(rows) if not results.missing_for(cell)), default=1)
     heights = [max(len(row.methods) for row in rows[first : first + 2]) for first in range(0, len(rows), 2)]
     with matplotlib.rc_context({"text.color": text, "ytick.color": text, "svg.hashsalt": "paceline", "font.size": 10}):
-        figure = Figure(figsize=(9.5, 6.8), layout="constrained")
+        figure = Figure(figsize=(9.5, 7.5), layout="constrained")
         figure.get_layout_engine().set(h_pad=0.08)
         grid = figure.add_gridspec(len(heights), 2, height_ratios=heights)
         for index, row in enumerate(rows):

@@ -21,6 +21,7 @@ OPTIONAL_COLUMNS = {
     "dropped": lambda fraction: f"{fraction:.1%}",
     "pushed": lambda size: f"{size / 1e6:.0f} MB",
     "pulled": lambda size: f"{size / 1e6:.0f} MB",
+    "data per host": lambda size: f"{size / 1e6:.0f} MB",
 }
 
 
