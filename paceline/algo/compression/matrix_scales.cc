@@ -1,5 +1,6 @@
 #include "paceline/algo/compression/matrix_scales.h"
 
+#include <utility>
 #include <vector>
 
 #include "paceline/algo/compression/bits.h"
@@ -19,6 +20,16 @@ inline float scale_of(std::byte code) {
 inline std::byte code_of(float ratio) {
   const std::uint32_t below_one = bits_of(1.0F) - std::min(bits_of(ratio), bits_of(1.0F));
   return static_cast<std::byte>(std::min(below_one >> kScaleShift, 255U));
+}
+
+// Writes the scale of each squared norm, and returns the inverses of the scales.
+std::vector<float> encode_norms(std::vector<float> squares, std::span<std::byte> scales) {
+  const float largest = largest_magnitude(squares);
+  for (std::size_t i = 0; i < squares.size(); ++i) {
+    scales[i] = code_of(std::sqrt(squares[i] / largest));
+    squares[i] = 1 / scale_of(scales[i]);
+  }
+  return squares;
 }
 
 }  // namespace
@@ -42,6 +53,33 @@ void equilibrate(TensorShape shape, std::span<float> values, std::span<std::byte
     scales[columns + r] = code_of(largest_magnitude(row) / largest);
     const float inverse = 1 / scale_of(scales[columns + r]);
     for (float& value : row) value *= inverse;
+  }
+}
+
+PACELINE_VECTOR_CLONES
+void equilibrate_norms(TensorShape shape, std::span<float> values, std::span<std::byte> scales) {
+  constexpr float kTiny = 1e-30F;  // Keeps the inverse of a zero row or column finite.
+  const std::size_t columns = shape.columns;
+  std::vector<float> row_squares(shape.rows);
+  std::vector<float> column_squares(columns, 1);
+  std::vector<float> weights(columns);
+  // In the first round, one large column may decide the norms of all rows.
+  for (int round = 0; round < 2; ++round) {
+    for (std::size_t c = 0; c < columns; ++c) weights[c] = 1 / (column_squares[c] + kTiny);
+    std::ranges::fill(column_squares, 0.0F);
+    for (std::size_t r = 0; r < shape.rows; ++r) {
+      const std::span<const float> row = values.subspan(r * columns, columns);
+      row_squares[r] = sum_of(columns, [&](std::size_t c) { return row[c] * row[c] * weights[c]; });
+      const float weight = 1 / (row_squares[r] + kTiny);
+      for (std::size_t c = 0; c < columns; ++c) column_squares[c] += row[c] * row[c] * weight;
+    }
+  }
+  const std::vector<float> of_columns = encode_norms(std::move(column_squares), scales);
+  const std::vector<float> of_rows = encode_norms(std::move(row_squares), scales.subspan(columns));
+  for (std::size_t r = 0; r < shape.rows; ++r) {
+    const std::span<float> row = values.subspan(r * columns, columns);
+    const float of_row = of_rows[r];
+    for (std::size_t c = 0; c < columns; ++c) row[c] *= of_row * of_columns[c];
   }
 }
 

@@ -4,6 +4,7 @@
 #include <span>
 
 #include "paceline/algo/compression/compressor.h"
+#include "paceline/algo/compression/matrix_scales.h"
 
 // Blockwise quantization to Int8 or Int4. A block of kBlock values has one float32 scale, and each
 // value is rounded to the nearest multiple of that scale. Zero stays zero. A short last block is
@@ -22,15 +23,14 @@ constexpr std::size_t quantized_size(Compression type, std::size_t count) {
 
 // The bytes of a matrix are its column scales, its row scales (matrix_scales.h) and its blocks.
 constexpr std::size_t quantized_size(Compression type, TensorShape shape) {
-  const std::size_t scale_words = (shape.rows + shape.columns + sizeof(float) - 1) / sizeof(float);
-  return scale_words * sizeof(float) + quantized_size(type, shape.rows * shape.columns);
+  return scales_size(shape) + quantized_size(type, shape.rows * shape.columns);
 }
 
 // The next two functions return false if a value to encode is not finite. Their outputs are then
 // incomplete.
 
-// Encodes values + residual, and writes the rounding error to `next_residual`. A small row or
-// column keeps its precision beside a large one.
+// Encodes values + residual, and writes the rounding error to `next_residual`, which may be
+// `residual`. A small row or column keeps its precision beside a large one.
 bool quantize_matrix(Compression type, TensorShape shape, std::span<const float> values,
                      std::span<const float> residual, std::span<float> next_residual,
                      std::span<std::byte> bytes);
