@@ -59,13 +59,26 @@ struct ShardPart {
   std::uint64_t count = 0;
   TensorKind kind = TensorKind::Trained;
   std::uint32_t group = 0;
+  // The tensor as a matrix, for compression. Both are 0 for a vector and for an empty part.
+  std::uint64_t columns = 0;
+  std::uint64_t first_column = 0;  // Column of the part's first value.
   bool operator==(const ShardPart&) const = default;
 };
 
 // Encoding of a vector on a link (algo/compression). Lockstep uses BFloat16 and Sparse, and the
-// parameter server uses Int8 and Int4.
-enum class Compression : std::uint8_t { Float32, BFloat16, Sparse, Int8, Int4 };
+// parameter server uses Int8, Int4 and LowRank.
+enum class Compression : std::uint8_t { Float32, BFloat16, Sparse, Int8, Int4, LowRank };
 
 constexpr bool is_quantized(Compression compression) { return compression >= Compression::Int8; }
+
+// A compression with its option, such as `lowrank:4`.
+struct CompressionSpec {
+  static constexpr std::uint32_t kDefaultRank = 4;
+  static constexpr std::uint32_t kMaxRank = 64;
+
+  Compression type = Compression::Float32;
+  std::uint32_t rank = 0;  // Rank of the factors of LowRank. Other types ignore it.
+  bool operator==(const CompressionSpec&) const = default;
+};
 
 }  // namespace paceline

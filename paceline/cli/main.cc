@@ -80,6 +80,12 @@ void add_group(std::vector<Option>& options, const char* heading, std::vector<Op
   options.insert(options.end(), group.begin(), group.end());
 }
 
+Option compression_option(launch::ConfigArgs& args) {
+  return {"--compression NAME",
+          "Lossy pushes and pulls on the parameter server: int8, int4 or lowrank[:RANK]",
+          &args.compression};
+}
+
 std::vector<Option> config_options(launch::ConfigArgs& args) {
   return {
       {"CONFIG", "The run's configuration, a TOML file", &args.config},
@@ -89,6 +95,7 @@ std::vector<Option> config_options(launch::ConfigArgs& args) {
       {"--sync POLICY", "A policy from `paceline list policies`, such as dssp (elastic_bsp:15)",
        &args.sync},
       {"--code CODE", "A gradient code from `paceline list codes`; implies --sync bsp", &args.code},
+      compression_option(args),
       set_option(args.set),
       json_option(args.json)};
 }
@@ -206,6 +213,7 @@ std::vector<Option> run_options(launch::RunArgs& args) {
         &args.sync},
        {"--code CODE", "Uses the parameter server with bsp, and a code from `paceline list codes`",
         &args.code},
+       compression_option(args),
        resume_option(args)});
   add_group(options, "Other machines", open_options(args));
   options.push_back(shared.accept_difference);

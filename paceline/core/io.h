@@ -71,7 +71,7 @@ struct TimerFired {
 struct PushPart {
   Payload payload;
   std::uint64_t mixing = 0;  // Hash of a sketch's sketcher. 0 for other pushes.
-  Compression compression = Compression::Float32;
+  CompressionSpec compression = {};
 };
 // A worker gets this answer to Compute.
 struct GradientComputed {

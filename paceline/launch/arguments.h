@@ -37,6 +37,7 @@ struct ConfigArgs {
   bool main_first = false;
   bool torchrun_env = false;
   std::optional<std::string> code;
+  std::optional<std::string> compression;
   std::optional<std::string> init_from;  // Name of a run.
   std::string resume;                    // The same.
   bool json = false;

@@ -108,7 +108,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   spec->model = {.name = spec->model.name};
   spec->cluster.step_floor_ms.clear();
   // The run has decided these.
-  args.sync = args.split_batches = args.code = args.exchange = std::nullopt;
+  args.sync = args.split_batches = args.code = args.compression = args.exchange = std::nullopt;
   args.exact = args.merge = args.main_first = args.torchrun_env = false;
   spec = on_this_host(std::move(*spec), args, script);
   if (!spec) return spec;

@@ -190,6 +190,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (args.torchrun_env) overrides.push_back({"cluster.torchrun_env", "true", "--torchrun-env"});
   if (args.exchange) overrides.push_back({"sync.exchange", *args.exchange, "--exchange"});
   if (args.code) overrides.push_back({"code.scheme", *args.code, "--code"});
+  if (args.compression)
+    overrides.push_back({"sync.compression", *args.compression, "--compression"});
   Result<store::RunSpec> config = parse(overrides);
   if (config && !args.program.empty())
     config->model.arguments.assign(args.program.begin() + 1, args.program.end());

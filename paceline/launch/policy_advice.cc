@@ -13,8 +13,8 @@ namespace {
 // Returns the number of words of the first option if only lockstep can follow it, and otherwise 0.
 // --resume and --job are such options, because a resumed run keeps its engine.
 std::size_t count_lockstep_words(std::span<const std::string> options) {
-  const std::set<std::string> with_value{"--sync", "--split-batches", "--exchange",
-                                         "--code", "--resume",        "--job"};
+  const std::set<std::string> with_value{"--sync",   "--split-batches", "--exchange",   "--code",
+                                         "--resume", "--job",           "--compression"};
   const std::string& word = options.front();
   const std::string name = word.substr(0, word.find('='));
   if (name == "--merge" || name == "--exact") return 1;

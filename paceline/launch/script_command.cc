@@ -98,13 +98,14 @@ std::uint32_t count_workers(const ScriptArgs& args) {
   return args.workers.value_or(std::max(1U, gpus));
 }
 
-// A script may have its own --sync or --code, so their values decide.
+// A script may have its own --sync, --code or --compression, so their values decide.
 bool is_our_option(const std::string& name, const std::string& value) {
   const std::string kind = value.substr(0, value.find_first_of(":(,"));
   const auto is_named = [&](const auto& entry) { return entry.name == kind; };
   if (name == "--sync") return std::ranges::any_of(sync::policies(), is_named);
   if (name == "--code")
     return std::ranges::any_of(coding::codes(), is_named) || is_named(coding::low_rank_code());
+  if (name == "--compression") return kind == "lowrank";
   const std::set<std::string> ours{"-np",
                                    "--on",
                                    "--open",

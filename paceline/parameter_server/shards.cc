@@ -5,6 +5,21 @@
 #include "paceline/base/check.h"
 
 namespace paceline::core::ps {
+namespace {
+
+// The first axes of a tensor become rows, and the others columns. This takes the split with the
+// shortest sides, which has the fewest scales and the smallest factors. A vector has 0 columns.
+std::uint64_t matrix_columns(const Tensor& tensor) {
+  TensorShape split{1, tensor.size()};
+  TensorShape best = split;
+  for (const std::uint64_t side : tensor.shape) {
+    split = {split.rows * side, split.columns / side};
+    if (split.rows + split.columns < best.rows + best.columns) best = split;
+  }
+  return best.rows > 1 ? best.columns : 0;
+}
+
+}  // namespace
 
 std::vector<std::uint64_t> cut_anywhere(std::uint64_t count, std::uint32_t servers) {
   std::vector<std::uint64_t> cuts;
@@ -38,9 +53,12 @@ std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t b
   std::uint64_t at = 0;
   for (const Tensor& tensor : tensors) {
     const std::uint64_t from = std::max(at, begin);
+    const std::uint64_t to = std::min(at + tensor.size(), end);
+    ShardPart part{to - std::min(from, to), tensor.kind, tensor.group};
+    if (part.count > 0) part.columns = matrix_columns(tensor);
+    if (part.columns > 0) part.first_column = (from - at) % part.columns;
+    parts.push_back(part);
     at += tensor.size();
-    const std::uint64_t to = std::min(at, end);
-    parts.push_back({to - std::min(from, to), tensor.kind, tensor.group});
   }
   return parts;
 }

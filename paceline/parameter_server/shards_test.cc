@@ -67,6 +67,9 @@ TEST(Shards, KnowTheirPartsWhereverTheyAreCut) {
   EXPECT_THAT(parts_in(tensors, 5, 8),
               ElementsAre(ShardPart{0}, ShardPart{2}, ShardPart{1, TensorKind::Buffer},
                           ShardPart{0, TensorKind::Frozen}, ShardPart{0}));
+  const std::vector<Tensor> network{vector(3), {"convolution", {16, 4, 3, 3}}};
+  EXPECT_EQ(parts_in(network, 43, 100)[1],
+            (ShardPart{.count = 57, .columns = 36, .first_column = 4}));
 }
 
 }  // namespace shards_test

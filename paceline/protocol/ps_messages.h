@@ -49,8 +49,9 @@ struct Lease {
 
 // The coordinator's choice of how one step of a worker is encoded (parameter_server/quantization).
 struct Quantization {
-  Compression type = Compression::Float32;
-  bool is_synchronous = false;  // All workers share one view of the weights, and push float32.
+  CompressionSpec compression = {};
+  bool is_synchronous = false;  // All workers share one view, and keep no state for their pushes.
+  bool has_exact_push = false;  // The run's code cannot decode a lossy push.
   bool needs_exact = false;     // The worker's script may save or validate these weights.
   std::vector<std::uint32_t> local_servers = {};  // Servers whose links stay float32.
   bool operator==(const Quantization&) const = default;
@@ -244,7 +245,7 @@ struct Initialised {
 // differences that lead from view `base` to view `view`.
 struct PullFormat {
   bool has_exact = true;
-  Compression type = Compression::Float32;
+  CompressionSpec compression = {};
   std::uint64_t server_process = 0;  // Each process numbers its views in rising order, from 1.
   std::uint64_t view = 0;            // 0 if the payload has no view.
   std::uint64_t base = 0;            // 0 if the view is whole.
@@ -260,7 +261,8 @@ struct Parameters {
   // Ranks for pushing each tensor of the shard, under a low-rank code.
   std::vector<std::uint32_t> ranks;
   PullFormat format = {};
-  Compression push_compression = Compression::Float32;  // For the push of this step.
+  CompressionSpec push_compression = {};  // For the push of this step.
+  bool push_has_feedback = false;         // The push includes the rounding error of the last one.
   bool operator==(const Parameters&) const = default;
 };
 
@@ -301,7 +303,7 @@ struct Push {
   std::uint64_t failed = 0;  // Further samples that were used and gave no result.
   double norm = 0;           // Over all shards, without buffers. 0 under a code.
   Reduction reduction = {};
-  Compression compression = Compression::Float32;  // Encoding of the payload.
+  CompressionSpec compression = {};  // Encoding of the payload.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the

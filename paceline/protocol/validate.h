@@ -39,7 +39,7 @@ inline std::string_view validate(TensorKind kind) {
   return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");
 }
 inline std::string_view validate(Compression compression) {
-  return require(compression <= Compression::Int4, "an unknown compression");
+  return require(compression <= Compression::LowRank, "an unknown compression");
 }
 inline std::string_view validate(Mode mode) {
   return require(mode <= Mode::Local, "an unknown mode");
@@ -130,6 +130,9 @@ inline std::string_view validate(const TensorShape& shape) {
                                        : shape.rows <= kMaxSide && shape.columns <= kMaxSide;
   return require(fits && shape.rows > 0 && shape.columns > 0,
                  "a tensor that is empty or too large");
+}
+inline std::string_view validate(const CompressionSpec& spec) {
+  return require(spec.rank <= CompressionSpec::kMaxRank, "a compression whose rank is too large");
 }
 inline std::string_view validate(const ShardPart& part) {
   return require(part.count <= kMaxFloats, "a part of a shard that is too large");

@@ -273,7 +273,7 @@ Result<int> coordinate(RunProcess& process) {
                                 .must_split = config.sync.split_batches == store::SplitBatches::On,
                                 .takes_over = config.sync.take_over,
                                 .is_exact = config.sync.exact,
-                                .compression = config.sync.compression,
+                                .compression = config.sync.compression_type(),
                                 .timeouts = options.timeouts,
                                 .quorum = options.quorum,
                                 .checkpoints = options.checkpoints,
@@ -380,7 +380,7 @@ core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& 
                                                    : 0U,
           .own = info.memory,
           .is_asynchronous = policy && (*policy)->is_asynchronous(),
-          .compression = config.sync.compression};
+          .compression = config.sync.compression_type()};
 }
 
 int run_role(const std::string& folder, NodeId node) {

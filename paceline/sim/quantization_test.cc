@@ -27,7 +27,7 @@ TestScenario two_hosts(const std::string& policy, std::uint64_t bytes_per_second
 
 // Returns the part of the second host's pushes that were not quantized.
 double float32_share(const core::RunStats& stats) {
-  constexpr double kQuantizedBytes = 3156;  // The model is one vector, so each weight has a scale.
+  constexpr double kQuantizedBytes = 3140;  // The model is one vector, so each weight has a scale.
   const core::WorkerStats& worker = stats.workers[1];
   const double mean = static_cast<double>(worker.pushed_bytes) / static_cast<double>(worker.steps);
   return (mean - kQuantizedBytes) / (8192 - kQuantizedBytes);
@@ -85,6 +85,53 @@ TEST(Quantization, AStragglerUnderACodeCatchesUpWithDifferences) {
   EXPECT_LT(stats.bytes.pulled, stats.version * 4 * 4096 / 6);
   scenario.network.loss = scenario.network.duplication = scenario.network.reordering = {5, 100};
   run_well(scenario);
+}
+
+TestScenario with_matrix(const std::string& policy, Compression type) {
+  TestScenario scenario = plain(policy);
+  scenario.tensors = {{96, 64}, {6, 1}};
+  scenario.parameter_count = 96 * 64 + 6;
+  scenario.run.compression = type;
+  scenario.run.compression_rank = 2;
+  return scenario;
+}
+
+TEST(Quantization, ACodedResultDoesNotDependOnWhoWasFrozen) {
+  for (const Compression type : {Compression::Int4, Compression::LowRank}) {
+    TestScenario scenario = with_matrix("bsp", type);
+    scenario.run.code = "frc:s=1";
+    const SimResult calm = run_well(scenario);
+    EXPECT_LT(calm.stats.bytes.pushed, 15 * 4 * 4 * scenario.parameter_count / 6);
+    for (const std::uint32_t frozen : {0U, 2U}) {
+      scenario.faults = {{.kind = Fault::Kind::Pause,
+                          .node = worker_node({frozen}),
+                          .step = 2 + frozen,
+                          .length = milliseconds(900)}};
+      const SimResult result = run_well(scenario);
+      EXPECT_LT(steps_of(result, frozen), steps_of(calm, frozen));
+      EXPECT_EQ(result.parameters, calm.parameters);
+    }
+  }
+}
+
+TEST(Quantization, PushesAreCompressedUnlessTheCodeCannotDecodeThem) {
+  const auto compresses_pushes = [](const std::string& policy, const std::string& code) {
+    TestScenario scenario = with_matrix(policy, Compression::LowRank);
+    scenario.run.code = code;
+    scenario.run.samples = 64;
+    const core::RunStats stats = run_well(scenario).stats;
+    const core::WorkerStats& worker = stats.workers[1];
+    const bool is_small = worker.pushed_bytes < worker.steps * 4 * scenario.parameter_count / 10;
+    EXPECT_THAT(stats.bytes.compression_reason,
+                HasSubstr(is_small ? "pushes and pulls use lowrank:2" : "Pushes stay exact"));
+    return is_small;
+  };
+  for (const char* policy : {"bsp", "backup:1", "asp"})
+    EXPECT_TRUE(compresses_pushes(policy, "")) << policy;
+  for (const char* code : {"frc:s=0", "uncoded", "grouped:s=2"})
+    EXPECT_TRUE(compresses_pushes("bsp", code)) << code;
+  for (const char* code : {"crc:s=1", "grouped:s=0,d=2", "lowrank(frc:s=1)"})
+    EXPECT_FALSE(compresses_pushes("bsp", code)) << code;
 }
 
 TEST(SlowdownWatch, WarnsOnceAndNamesTheCause) {

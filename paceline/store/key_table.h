@@ -191,7 +191,9 @@ void each_key(C& config, const Visit& visit) {
         sync.force_sharing);
   visit(Key{"sync.compression",
             "Lockstep: how synchronous steps send 16-bit gradients, as `bf16` (if unset) or "
-            "`float32`. Parameter server: `int4`, `int8` or `float32` on all links. If unset, "
+            "`float32`. Parameter server: `float32`, or the lossy `int8`, `int4` or `lowrank:R` "
+            "for pushes and pulls on all links. `lowrank:R` sends factors of rank R (0 to 64, "
+            "default 4) and about one bit for each weight. If unset, "
             "asynchronous policies use `int4` on slow links."},
         sync.compression);
   visit(Key{"sync.take_over",

@@ -89,7 +89,7 @@ template <std::unsigned_integral T>
 std::string print(T value) {
   return cat(value);
 }
-std::string print(Compression value) { return print(std::string(compression::to_string(value))); }
+std::string print(CompressionSpec value) { return print(compression::to_string(value)); }
 // A very large integer gets a point, because TOML's integers have 64 bits.
 std::string print(double value) {
   const std::string text = to_text(value);
@@ -121,13 +121,17 @@ template <typename T>
 struct Held<std::optional<T>> {
   using Type = T;
 };
+// TOML has these types as text, which parse_word() reads.
+template <typename T>
+constexpr bool kIsWord = std::is_enum_v<T> || std::same_as<T, CompressionSpec>;
+
 template <typename T>
 std::string_view type_of(const T&) {
   using Type = typename Held<T>::Type;
   if (std::same_as<Type, bool>) return "true or false";
   if (std::integral<Type>) return "an integer";
   if (std::floating_point<Type>) return "a number";
-  return std::same_as<Type, std::string> || std::is_enum_v<Type> ? "text" : "a list of numbers";
+  return std::same_as<Type, std::string> || kIsWord<Type> ? "text" : "a list of numbers";
 }
 std::string_view type_of_node(const toml::node& node) {
   if (node.is_table()) return "a section";
@@ -170,8 +174,6 @@ std::string advice(const Limits& limits, const T& value) {
 
 template <typename T>
 Result<T> parse_one_of(const Key& key, std::string_view word, std::initializer_list<T> values) {
-  using compression::to_string;
-  using store::to_string;
   std::vector<std::string> names;
   for (const T value : values) {
     if (word == names.emplace_back(to_string(value))) return value;
@@ -189,8 +191,7 @@ Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
     return parse_one_of(key, word, {T::Auto, T::Classification, T::Regression});
   if constexpr (std::same_as<T, core::Transport>)
     return parse_one_of(key, word, {T::Auto, T::Collective, T::Tls});
-  if constexpr (std::same_as<T, Compression>)
-    return parse_one_of(key, word, {T::Float32, T::BFloat16, T::Int8, T::Int4});
+  if constexpr (std::same_as<T, CompressionSpec>) return compression::parse_compression(word);
   if constexpr (std::same_as<T, optim::LrScale>) return optim::parse_lr_scale(word);
   if constexpr (std::same_as<T, optim::MomentumScale>) return optim::parse_momentum_scale(word);
   if constexpr (std::same_as<T, optim::ScheduleName>) return optim::parse_schedule_name(word);
@@ -200,7 +201,7 @@ Result<T> parse_word([[maybe_unused]] const Key& key, std::string_view word) {
 template <typename T>
 Status set(const Key& key, T& member, const toml::node& node) {
   using Type = typename Held<T>::Type;
-  if constexpr (std::is_enum_v<Type>) {
+  if constexpr (kIsWord<Type>) {
     std::string word;
     if (!read(node, word)) return wrong(cat(key.name, " is ", type_of_node(node)), "give text");
     const auto value = parse_word<Type>(key, word);
@@ -441,7 +442,7 @@ Status check_parameter_server(const RunSpec& config) {
   if (!given.take_over && has_code) return lacks("takeovers", "sync.take_over");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact gradients", "sync.exact");
-  if (given.compression == Compression::BFloat16)
+  if (given.compression_type() == Compression::BFloat16)
     return lacks("bf16 compression", "sync.compression");
   if (!has_code || given.policy == "bsp") return {};
   return wrong(cat("a gradient code goes with bsp, not with '", given.policy, "'"),
@@ -466,9 +467,9 @@ Status check_merge(const RunSpec& config) {
 }
 
 Status check_lockstep(const RunSpec& config) {
-  if (is_quantized(config.sync.compression.value_or(Compression::Float32))) {
-    return wrong("only the parameter server quantizes to int8 or int4",
-                 "add --sync elastic_bsp, or use --merge in place of this setting",
+  if (const auto spec = config.sync.compression; spec && is_quantized(spec->type)) {
+    return wrong(cat("only the parameter server compresses with ", compression::to_string(*spec)),
+                 "add --sync POLICY or --code CODE, or use --merge in place of this setting",
                  "sync.compression");
   }
   return config.sync.merge ? check_merge(config) : Status{};
@@ -670,7 +671,8 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
   if (config.code.scheme != "none") options.code = config.code.scheme;
-  options.compression = config.sync.compression;
+  options.compression = config.sync.compression_type();
+  if (config.sync.compression) options.compression_rank = config.sync.compression->rank;
   options.takes_over = config.sync.take_over;
   options.checkpoints.every = from_seconds(config.run.checkpoint_every);
   options.checkpoints.every_samples = config.run.checkpoint_every_samples;

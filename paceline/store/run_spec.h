@@ -128,10 +128,14 @@ struct RunSpec {
     SplitBatches split_batches = SplitBatches::Auto;
     bool merge = false;
     bool force_sharing = false;
-    std::optional<Compression> compression;
+    std::optional<CompressionSpec> compression;
     bool take_over = true;
     bool exact = false;
     core::Transport exchange = core::Transport::Auto;
+
+    std::optional<Compression> compression_type() const {
+      return compression ? std::optional(compression->type) : std::nullopt;
+    }
     bool operator==(const Sync&) const = default;
   } sync;
   struct GradientCode {

@@ -225,9 +225,13 @@ TEST(RunSpecTest, OnlyAPolicyOrACodeGivesAScriptTheParameterServer) {
   EXPECT_THAT(engine({set("sync.take_over=false"), code}), HasSubstr("leave out --code"));
   EXPECT_THAT(engine({code, set("sync.policy=asp")}), HasSubstr("goes with bsp"));
   EXPECT_THAT(engine({set("sync.compression=sparse")}),
-              HasSubstr("use float32, bf16, int8 or int4"));
+              HasSubstr("use float32, bf16, int8, int4 or lowrank:R"));
   EXPECT_THAT(engine({set("sync.compression=int4")}), HasSubstr("add --sync"));
   EXPECT_EQ(engine({set("sync.compression=int4"), code}), "servers");
+  EXPECT_EQ(engine({set("sync.compression=lowrank:0"), code}), "servers");
+  EXPECT_THAT(engine({set("sync.compression=lowrank")}), HasSubstr("with lowrank:4"));
+  for (const char* rank : {"", "-1", "4x", "65"})
+    EXPECT_THAT(engine({set(cat("sync.compression=lowrank:", rank)), code}), HasSubstr("0 to 64"));
   EXPECT_EQ(engine({code, whole}), "servers");
   EXPECT_EQ(engine({set("sync.force_sharing=true"), set("sync.exact=true"), whole}), "lockstep");
 }

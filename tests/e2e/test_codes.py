@@ -84,3 +84,25 @@ def test_every_decoded_gradient_is_the_plain_sum(train, tmp_path, code):
     assert max(sorted(errors)[:-1] if "lowrank" in code else errors) <= 1e-5
     assert max(errors) <= 3e-5
     print(f"{code}: {max(errors):.1e}")  # pytest -s shows it
+
+
+def test_a_compressed_result_does_not_depend_on_who_was_stopped(train):
+    def final_parameters(stopped):
+        run = train(
+            "bsp",
+            **QUICK,
+            hold=10,
+            cluster__workers=4,
+            code__scheme="frc:s=1",
+            sync__compression="lowrank",
+            train__samples=960,
+            train__evaluate="false",
+        )
+        run.wait_for_pushes(4)
+        stop_for_ten_updates(run, worker=stopped, hold=44)
+        summary = run.finish()
+        assert summary["compression"] == "lowrank" and not summary["exact"]
+        assert summary["bytes"]["saved"] > 5 * (summary["bytes"]["pushed"] + summary["bytes"]["pulled"])
+        return parameters_of(run.folder() / "checkpoints/final.safetensors")
+
+    assert numpy.array_equal(final_parameters(stopped=0), final_parameters(stopped=3))

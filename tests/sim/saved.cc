@@ -26,7 +26,7 @@ namespace {
 #define PACELINE_ENUM(...) PACELINE_NAMES(PACELINE_VALUE, __VA_ARGS__)
 
 PACELINE_ENUM(Role, Coordinator, Server, Worker, Evaluator)
-PACELINE_ENUM(Compression, Float32, BFloat16, Sparse, Int8, Int4)
+PACELINE_ENUM(Compression, Float32, BFloat16, Sparse, Int8, Int4, LowRank)
 PACELINE_ENUM(optim::LrScale, PerSample, PerUpdate, SqrtWorkers)
 PACELINE_ENUM(optim::MomentumScale, None, Backdated)
 PACELINE_ENUM(optim::ScheduleName, Constant, Cosine)
@@ -46,7 +46,7 @@ PACELINE_STRUCT(core::ps::EvaluationOptions, enabled, every_samples, target_accu
                 stop_at_target)
 PACELINE_STRUCT(core::ps::CoordinatorOptions, workers, servers, seed, samples, stream_unit,
                 batch_size, optimizer, lr, lr_scale, momentum_scale, schedule, evaluation, timeouts,
-                quorum, code, checkpoints, compression, takes_over)
+                quorum, code, checkpoints, compression, compression_rank, takes_over)
 PACELINE_STRUCT(core::lockstep::Options, workers, seed, merges, merge_steps, forces_sharing,
                 must_split, takes_over, compression, transport, timeouts, quorum, checkpoints)
 PACELINE_STRUCT(core::agent::Options, server_hosts, min_machines, both_go_on, trusts_all, restarts,

@@ -1,6 +1,7 @@
 #include "paceline/algo/compression/compressor.h"
 
 #include <array>
+#include <charconv>
 #include <cstring>
 
 #include "paceline/algo/compression/bits.h"
@@ -10,7 +11,7 @@
 namespace paceline::compression {
 namespace {
 
-constexpr std::string_view kNames[] = {"float32", "bf16", "sparse", "int8", "int4"};
+constexpr std::string_view kNames[] = {"float32", "bf16", "sparse", "int8", "int4", "lowrank"};
 
 using Bytes = std::span<const std::byte>;
 
@@ -156,6 +157,30 @@ std::string_view to_string(Compression compression) {
   // The value may come from a peer's statistics.
   const auto index = static_cast<std::size_t>(compression);
   return index < std::size(kNames) ? kNames[index] : "unknown";
+}
+
+std::string to_string(CompressionSpec spec) {
+  const std::string name(to_string(spec.type));
+  return spec.type == Compression::LowRank ? cat(name, ":", spec.rank) : name;
+}
+
+Result<CompressionSpec> parse_compression(std::string_view text) {
+  using enum Compression;
+  for (const Compression type : {Float32, BFloat16, Int8, Int4}) {
+    if (text == to_string(type)) return CompressionSpec{type};
+  }
+  CompressionSpec spec{LowRank, CompressionSpec::kDefaultRank};
+  if (text == to_string(LowRank)) return spec;
+  constexpr std::string_view kPrefix = "lowrank:";
+  if (!text.starts_with(kPrefix)) {
+    return fail(Code::InvalidArgument, cat("the compression '", text, "' is unknown"),
+                "use float32, bf16, int8, int4 or lowrank:R");
+  }
+  const char* const end = text.data() + text.size();
+  const auto [stop, error] = std::from_chars(text.data() + kPrefix.size(), end, spec.rank);
+  if (error == std::errc() && stop == end && spec.rank <= CompressionSpec::kMaxRank) return spec;
+  return fail(Code::InvalidArgument, cat("the compression '", text, "' has an invalid rank"),
+              cat("give an integer from 0 to ", CompressionSpec::kMaxRank, ", as in lowrank:4"));
 }
 
 }  // namespace paceline::compression

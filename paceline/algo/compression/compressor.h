@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <span>
+#include <string>
 #include <string_view>
 #include <vector>
 
@@ -12,7 +13,8 @@
 // BFloat16 loses nothing. A block of 16-bit values takes 16 bits for each, and a block of zeros
 // takes none. Any other block stays in float32.
 //
-// Sparse has functions of its own, in sparse.h. Int8 and Int4 are in quantizer.h.
+// Sparse has functions of its own, in sparse.h. Int8 and Int4 are in quantizer.h, and LowRank
+// is in low_rank.h.
 namespace paceline::compression {
 
 inline constexpr std::size_t kBlock = 128;  // values
@@ -41,7 +43,10 @@ void subtract(std::span<const float> base, std::span<float> values);
 float max_norm(std::span<const float> values);  // A NaN counts as infinite.
 void round_to(Precision type, std::span<float> values);
 
-// The names are "float32", "bf16", "sparse", "int8" and "int4".
+// The names are "float32", "bf16", "sparse", "int8", "int4" and "lowrank".
 std::string_view to_string(Compression compression);
+std::string to_string(CompressionSpec spec);  // "int4", "lowrank:4"
+// Accepts the compressions that a user may choose. "lowrank" has the default rank.
+Result<CompressionSpec> parse_compression(std::string_view text);
 
 }  // namespace paceline::compression

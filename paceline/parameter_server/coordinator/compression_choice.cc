@@ -27,20 +27,24 @@ std::string bandwidth_text(double bytes_per_second) {
   return cat(fixed(megabits, megabits < 10 ? 1 : 0), " Mbit/s");
 }
 
-protocol::Quantization CompressionChoice::choose(Time now, const PushId& push, bool is_epoch_end) {
+protocol::Quantization CompressionChoice::choose(Time now, const PushId& push,
+                                                 const GradientCode* code, bool is_epoch_end) {
   const WorkerId worker = push.worker;
   if (!options_.compression && !is_asynchronous_) return {};
-  const Compression type = options_.compression ? requested() : for_link(now, push);
-  if (!is_quantized(type)) return {};
+  const bool has_exact_push = code != nullptr && !code->takes_lossy_pushes();
+  const CompressionSpec spec =
+      options_.compression ? requested(has_exact_push) : CompressionSpec{for_link(now, push)};
+  if (!is_quantized(spec.type)) return {};
   add_reason(stats_.pushes.differences,
-             {"quantization", cat("the run has quantized ", is_asynchronous_ ? "pushes and " : "",
-                                  "pulls to ", compression::to_string(type))});
+             {"quantization", cat("the run has quantized ", has_exact_push ? "" : "pushes and ",
+                                  "pulls to ", compression::to_string(spec))});
   // The main script may save its model after any step. After an epoch, all scripts may validate it,
   // and must come to the same decisions.
   const bool is_script = options_.stream_unit == StreamUnit::Batches;
   protocol::Quantization choice{
-      .type = type,
+      .compression = spec,
       .is_synchronous = !is_asynchronous_,
+      .has_exact_push = has_exact_push,
       .needs_exact = is_script && (is_epoch_end || worker == machines_.main())};
   if (!options_.compression) choice.local_servers = machines_.of(worker)->servers;
   return choice;
@@ -56,15 +60,21 @@ void CompressionChoice::reported(WorkerId worker, const protocol::Progress& prog
     found->second.reported(progress.step, duration_of(progress.compute_nanoseconds));
 }
 
-Compression CompressionChoice::requested() {
-  ByteCounts& bytes = stats_.bytes;
-  bytes.compression = *options_.compression;
-  if (bytes.compression_reason.empty()) {
-    bytes.compression_reason =
-        cat(is_asynchronous_ ? "pushes and " : "", "pulls use ",
-            compression::to_string(bytes.compression), " on all links, as sync.compression asks");
+CompressionSpec CompressionChoice::requested(bool has_exact_push) {
+  const CompressionSpec spec{*options_.compression, options_.compression_rank};
+  stats_.bytes.compression = spec.type;
+  std::string& reason = stats_.bytes.compression_reason;
+  if (!reason.empty()) return spec;
+  const bool is_lossy = is_quantized(spec.type);
+  const bool is_only_pulls = is_lossy && has_exact_push;
+  reason = cat(is_only_pulls ? "" : "pushes and ", "pulls use ", compression::to_string(spec),
+               " on all links, as sync.compression asks");
+  if (is_lossy) reason += ". That is lossy, so the result differs from float32";
+  if (is_only_pulls) {
+    reason += cat(". Pushes stay exact, because ", options_.code,
+                  " cannot decode lossy pushes. --code frc:s=S can");
   }
-  return bytes.compression;
+  return spec;
 }
 
 Compression CompressionChoice::for_link(Time now, const PushId& push) {

@@ -9,6 +9,7 @@
 #include "paceline/core/run_stats.h"
 #include "paceline/parameter_server/coordinator/link_trial.h"
 #include "paceline/parameter_server/coordinator/options.h"
+#include "paceline/parameter_server/push/codes.h"
 
 namespace paceline::core::ps {
 
@@ -28,12 +29,14 @@ class CompressionChoice {
       : options_(options), machines_(machines), stats_(stats), is_asynchronous_(is_asynchronous) {}
 
   // Call it for each release. `is_epoch_end` says that the worker gets an epoch's last weights.
-  protocol::Quantization choose(Time now, const PushId& push, bool is_epoch_end);
+  // `code` is null in a run without a code.
+  protocol::Quantization choose(Time now, const PushId& push, const GradientCode* code,
+                                bool is_epoch_end);
   void pushed(Time now, const PushId& push);
   void reported(WorkerId worker, const protocol::Progress& progress);
 
  private:
-  Compression requested();
+  CompressionSpec requested(bool has_exact_push);
   Compression for_link(Time now, const PushId& push);
   void note_fast_link(WorkerId worker);
   void note_slow_link(WorkerId worker, double seconds, double bandwidth);

@@ -63,6 +63,7 @@ struct CoordinatorOptions {
   // The library must outlive the coordinator. It may be null if the run has no code.
   const CodeLibrary* codes = nullptr;
   std::optional<Compression> compression = {};  // For all links. If unset, the run chooses.
+  std::uint32_t compression_rank = CompressionSpec::kDefaultRank;  // For Compression::LowRank.
   bool takes_over = true;  // The run goes on without a late worker, if the policy allows that.
 
   // Returns the model that the coordinator gives to empty servers, or null.

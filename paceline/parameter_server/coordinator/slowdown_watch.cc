@@ -8,6 +8,14 @@
 #include "paceline/parameter_server/coordinator/compression_choice.h"
 
 namespace paceline::core::ps {
+namespace {
+
+const char* stronger_compression(Compression used) {
+  if (used == Compression::LowRank) return "";
+  return used == Compression::Int4 ? "--compression lowrank, " : "--compression int4, ";
+}
+
+}  // namespace
 
 std::optional<std::string> SlowdownWatch::take(Time now, WorkerId worker,
                                                const protocol::Progress& progress) {
@@ -75,8 +83,7 @@ std::optional<std::string> SlowdownWatch::network_cause(double seconds) const {
   }
   if (transfer_seconds < seconds / 3) return std::nullopt;
   return cat("The network is the limit, at ", bandwidth_text(slowest), ". Try ",
-             stats_.bytes.compression == Compression::Int4 ? "" : "--set sync.compression=int4, ",
-             "a larger batch or a faster network");
+             stronger_compression(stats_.bytes.compression), "a larger batch or a faster network");
 }
 
 std::string SlowdownWatch::other_cause(WorkerId fastest, double seconds) const {

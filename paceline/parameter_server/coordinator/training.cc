@@ -235,9 +235,9 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
                   .samples_applied = ledger_.applied_count(),
                   .is_held = std::vector<bool>(options_.servers),
                   .first = {.planned = batches.front().planned}});
-  decide.recipients.push_back(
-      {worker_node(id), push.incarnation, push.step,
-       compression_.choose(out_.now(), push, ledger_.is_at_stop(roster_.epochs()))});
+  decide.recipients.push_back({worker_node(id), push.incarnation, push.step,
+                               compression_.choose(out_.now(), push, strategy_.code(),
+                                                   ledger_.is_at_stop(roster_.epochs()))});
 }
 
 void Training::send_lease(WorkerId id) { out_.send(worker_node(id), leases_.message_for(id)); }

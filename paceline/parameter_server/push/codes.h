@@ -24,6 +24,7 @@ class GradientCode {
   virtual std::uint32_t partitions() const = 0;  // In one superstep.
   virtual std::uint32_t stragglers() const = 0;  // Maximum number of workers that may be missing.
   virtual bool needs_whole_tensors() const = 0;  // Shards end between tensors.
+  virtual bool takes_lossy_pushes() const = 0;   // sync.compression applies to its pushes.
   virtual Status check(
       std::span<const Tensor> tensors) const = 0;  // Fails for a model that does not fit.
   // Returns the floats that are sent for a matrix of this rank, or null if it is sent uncompressed.

@@ -2,7 +2,7 @@
 
 #include <utility>
 
-#include "paceline/parameter_server/quantization/shard_codec.h"
+#include "paceline/parameter_server/quantization/pull_codec.h"
 #include "paceline/parameter_server/shards.h"
 
 namespace paceline::core::ps {
@@ -22,7 +22,7 @@ Payload PullDecoder::decode(std::uint32_t server, const protocol::Parameters& he
   const protocol::PullFormat& format = head.format;
   pulled_bytes_ += size_of(payload);
   plain_bytes_ += shard.plain_size;
-  if (!is_quantized(format.type)) shard.view = nullptr;
+  if (!is_quantized(format.compression.type)) shard.view = nullptr;
   if (format.view == 0) return payload;
 
   const std::size_t exact_size = format.has_exact ? shard.plain_size : 0;
@@ -46,7 +46,8 @@ Payload PullDecoder::next_view(const Shard& shard, const protocol::PullFormat& f
   if (shard.has(format.server_process, format.view)) return shard.view;
   if (format.base == 0) return size_of(encoded) == shard.plain_size ? encoded : nullptr;
   if (!shard.has(format.server_process, format.base) || !encoded) return nullptr;
-  const ShardCodec codec(format.type, shard.parts);
+  if (!is_quantized(format.compression.type)) return nullptr;
+  const PullCodec codec(format.compression, shard.parts);
   if (size_of(encoded) % codec.size() != 0) return nullptr;
 
   // The compute thread and the cached model may still read the old view.

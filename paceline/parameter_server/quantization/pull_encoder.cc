@@ -4,7 +4,8 @@
 #include <utility>
 
 #include "paceline/base/copy.h"
-#include "paceline/parameter_server/quantization/shard_codec.h"
+#include "paceline/base/random.h"
+#include "paceline/parameter_server/quantization/pull_codec.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -25,7 +26,7 @@ Payload concatenate(std::span<const std::span<const std::byte>> sections, Buffer
 }  // namespace
 
 bool PullEncoder::quantizes(const protocol::Quantization& choice) const {
-  return is_quantized(choice.type) && !parts_.configure.parts.empty() &&
+  return is_quantized(choice.compression.type) && !parts_.configure.parts.empty() &&
          std::ranges::count(choice.local_servers, parts_.server) == 0;
 }
 
@@ -38,8 +39,11 @@ bool PullEncoder::needs_snapshot(const protocol::Recipient& recipient) const {
 Payload PullEncoder::encode(const protocol::Recipient& recipient, protocol::Parameters& head) {
   const protocol::Quantization& choice = recipient.quantization;
   if (quantizes(choice)) {
-    head.format = {choice.needs_exact, choice.type, parts_.process_id};
-    if (!choice.is_synchronous) head.push_compression = choice.type;
+    head.format = {choice.needs_exact, choice.compression, parts_.process_id};
+    if (!choice.has_exact_push) head.push_compression = choice.compression;
+    // LowRank is unbiased, so it needs no feedback.
+    head.push_has_feedback =
+        !choice.is_synchronous && choice.compression.type != Compression::LowRank;
   } else {
     forget(recipient.node);
   }
@@ -48,7 +52,7 @@ Payload PullEncoder::encode(const protocol::Recipient& recipient, protocol::Para
   Receiver& receiver = receivers_[recipient.node];
   if (receiver.incarnation != recipient.incarnation) receiver = {recipient.incarnation};
   View& view = choice.is_synchronous ? shared_ : receiver.own;
-  advance(view, choice.type, head.version);
+  advance(view, choice.compression, head.version);
   Payload payload = payload_for(receiver, view, head.format);
   receiver.own.history.clear();
   return payload;
@@ -61,13 +65,15 @@ bool PullEncoder::forget_undecodable(NodeId worker, std::uint64_t view) {
   return true;
 }
 
-void PullEncoder::advance(View& view, Compression type, Version version) {
-  if (view.type == type && view.version == version) return;
+void PullEncoder::advance(View& view, CompressionSpec compression, Version version) {
+  if (view.compression == compression && view.version == version) return;
   const std::span<const float> weights = parts_.shard.parameters();
-  const ShardCodec codec(type, parts_.configure.parts);
+  const PullCodec codec(compression, parts_.configure.parts);
   const MutablePayload bytes = parts_.pool.take(codec.size());
-  if (view.type != type || !codec.encode_difference(weights, view.weights, bytes->bytes())) {
-    view = {++last_number_, version, type, {weights.begin(), weights.end()}};
+  const std::uint64_t seed = Rng(version).stream("pull", parts_.server).next();
+  if (view.compression != compression ||
+      !codec.encode_difference(seed, weights, view.weights, bytes->bytes())) {
+    view = {++last_number_, version, compression, {weights.begin(), weights.end()}};
     return;
   }
   view.version = version;

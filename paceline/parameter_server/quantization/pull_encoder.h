@@ -16,7 +16,8 @@ namespace paceline::core::ps {
 //
 // Invariants:
 //   (1) a view's number always means the same bits, and each difference names its base;
-//   (2) under a synchronous policy, all workers get the same view of a version.
+//   (2) under a synchronous policy, all workers get the same view of a version;
+//   (3) that view depends only on the weights of the versions so far, and not on who has pulled.
 class PullEncoder {
  public:
   // All references outlive the encoder.
@@ -46,7 +47,7 @@ class PullEncoder {
   struct View {
     std::uint64_t number = 0;
     Version version = 0;
-    Compression type = Compression::Float32;
+    CompressionSpec compression = {};
     std::vector<float> weights = {};
     std::deque<Difference> history = {};  // Oldest first. The last one leads to this view.
   };
@@ -58,7 +59,7 @@ class PullEncoder {
   };
 
   bool quantizes(const protocol::Quantization& choice) const;
-  void advance(View& view, Compression type, Version version);
+  void advance(View& view, CompressionSpec compression, Version version);
   Payload payload_for(Receiver& receiver, const View& view, protocol::PullFormat& format);
 
   Parts parts_;

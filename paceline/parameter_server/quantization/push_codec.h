@@ -2,45 +2,38 @@
 
 #include <cstdint>
 #include <span>
-#include <vector>
 
-#include "paceline/parameter_server/quantization/shard_codec.h"
+#include "paceline/parameter_server/quantization/shard_layout.h"
 
 namespace paceline::core::ps {
 
-// The quantized layout of one shard's gradient. A buffer stays float32. Any other tensor is a
-// sequence of quantized matrices (algo/compression/quantizer.h). Each matrix follows its
-// TensorShape, because a server knows only the sizes of the tensors.
+// Compresses one shard's gradient, piece by piece. All spans cover the shard.
 class PushCodec {
  public:
-  // A buffer or a matrix. A matrix is short, so a push can leave piece by piece.
-  struct Piece : TensorRange {
-    TensorShape shape;
-  };
+  PushCodec(CompressionSpec compression, std::span<const ShardPart> parts)
+      : compression_(compression), layout_(compression, parts, ShardLayout::Direction::Push) {}
 
-  // The shard has the floats [begin, end) of the model.
-  PushCodec(Compression type, std::span<const Tensor> tensors, std::uint64_t begin,
-            std::uint64_t end);
+  CompressionSpec compression() const { return compression_; }
+  std::size_t count() const { return layout_.count; }  // floats
+  std::size_t size() const { return layout_.size; }    // bytes
+  std::span<const Piece> pieces() const { return layout_.pieces; }
 
-  Compression type() const { return type_; }
-  std::size_t count() const { return count_; }  // floats
-  std::size_t size() const { return size_; }    // bytes
-  std::span<const Piece> pieces() const { return pieces_; }
+  // The next two return false if the piece is too large to encode, or not finite.
 
-  // Works like compression::quantize_matrix(). All spans cover the shard.
-  bool encode(const Piece& piece, std::span<const float> gradient, std::span<const float> residual,
-              std::span<float> next_residual, std::span<std::byte> bytes) const;
-  // Accepts any bytes. Returns false if they do not fit the parts.
-  static bool decode(Compression type, std::span<const ShardPart> parts,
-                     std::span<const std::byte> bytes, std::span<float> gradient);
+  // The bytes depend only on the gradient and the seed.
+  static bool encode(const Piece& piece, std::uint64_t seed, std::span<const float> gradient,
+                     std::span<std::byte> bytes);
+  // Works like compression::quantize_matrix(). Only Int8 and Int4 have a residual.
+  static bool encode_with_feedback(const Piece& piece, std::span<const float> gradient,
+                                   std::span<const float> residual, std::span<float> next_residual,
+                                   std::span<std::byte> bytes);
+
+  // Accepts any bytes. Returns false if their size is wrong.
+  bool decode(std::span<const std::byte> bytes, std::span<float> gradient) const;
 
  private:
-  void add_pieces(const Tensor& tensor, std::uint64_t from, std::uint64_t to);
-
-  Compression type_;
-  std::vector<Piece> pieces_;
-  std::size_t count_ = 0;
-  std::size_t size_ = 0;
+  CompressionSpec compression_;
+  ShardLayout layout_;
 };
 
 }  // namespace paceline::core::ps

@@ -5,13 +5,13 @@
 #include <gtest/gtest.h>
 
 #include "paceline/base/random.h"
+#include "paceline/parameter_server/quantization/pull_codec.h"
 #include "paceline/parameter_server/quantization/pull_decoder.h"
 #include "paceline/parameter_server/quantization/push_codec.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
-#include "paceline/parameter_server/quantization/shard_codec.h"
 #include "paceline/parameter_server/shards.h"
 #include "tests/fixtures/base/corpus_testing.h"
-#include "tests/fuzz/parameter_server/push_codec_fuzz_target.h"
+#include "tests/fuzz/parameter_server/shard_codec_fuzz_target.h"
 
 // The simulator tests pulls under faults (sim/quantization_test.cc).
 namespace paceline::core::ps::quantization_test {
@@ -41,11 +41,12 @@ struct Quantization : ::testing::Test, Trainer {
   }
 
   // Returns the gradient as the server decodes it.
-  std::vector<float> push(Compression type = Compression::Int4) {
-    const Compute compute{.count = 1,
-                          .parameters = {pool.take(kFloats * sizeof(float))},
-                          .heads = {{.push_compression = type}},
-                          .encoder = encoder};
+  std::vector<float> push(Compression type = Compression::Int4, bool has_feedback = true) {
+    const Compute compute{
+        .count = 1,
+        .parameters = {pool.take(kFloats * sizeof(float))},
+        .heads = {{.push_compression = {type}, .push_has_feedback = has_feedback}},
+        .encoder = encoder};
     const PushPart part = carry_out(compute, *this, false).parts.at(0);
     pushed_bytes = size_of(part.payload);
     const Payload decoded = decode_push(part.compression, part.payload, parts, pool).value();
@@ -72,8 +73,30 @@ TEST_F(Quantization, TheRoundingErrorsOfPushesDoNotAddUp) {
     }
     EXPECT_THAT(error, ::testing::Each(FloatNear(0, 1.3F / static_cast<float>(1U << bits))));
     EXPECT_EQ(error[0], 0) << "a buffer is exact";
-    const std::size_t shapes_and_scales = (16 + 32) + (16 + 104);
-    EXPECT_EQ(pushed_bytes, 3 * 4 + shapes_and_scales + 3 * (4 + 16 * bits));
+    const std::size_t scales = 32 + 104;
+    EXPECT_EQ(pushed_bytes, 3 * 4 + scales + 3 * (4 + 16 * bits));
+  }
+}
+
+TEST_F(Quantization, WithoutFeedbackAPushDoesNotDependOnEarlierOnes) {
+  const std::vector<float> first = push(Compression::Int4, false);
+  EXPECT_THAT(first, Pointwise(FloatNear(1.0F / 14), values));
+  EXPECT_EQ(push(Compression::Int4, false), first);
+}
+
+TEST(ShardLayout, LowRankServesConvolutionsAndLongVectorsButNoThinTensors) {
+  using enum Compression;
+  const std::pair<Tensor, Compression> cases[] = {
+      {{"convolution", {96, 48, 3, 3}}, LowRank},
+      {{"model", {10'000}}, LowRank},
+      {{"bias", {4096}}, Int4},
+      {{"lora", {8, 4096}}, Int4},
+      {{"mean", {64, 64}, TensorKind::Buffer}, Float32}};
+  for (const auto& [tensor, type] : cases) {
+    const PushCodec codec({LowRank, 4}, parts_in({&tensor, 1}, 0, tensor.size()));
+    ASSERT_EQ(codec.pieces().size(), 1U) << tensor.name;
+    EXPECT_EQ(codec.pieces()[0].type, type) << tensor.name;
+    EXPECT_EQ(codec.size() < 4 * tensor.size() / 20, type == LowRank) << tensor.name;
   }
 }
 
@@ -85,7 +108,7 @@ TEST_F(Quantization, ALargeChannelDoesNotRoundTheOthersToZero) {
   for (const auto& shape : shapes) {
     const Tensor tensors[] = {{"weight", shape}};
     const std::size_t end = tensors[0].size() - kCut;
-    const PushCodec codec(Compression::Int4, tensors, kCut, end);
+    const PushCodec codec({Compression::Int4}, parts_in(tensors, kCut, end));
     std::size_t stride = tensors[0].size();
     for (const std::uint64_t side : shape) {
       stride /= side;
@@ -95,13 +118,11 @@ TEST_F(Quantization, ALargeChannelDoesNotRoundTheOthersToZero) {
       std::vector<float> gradient(codec.count());
       for (std::size_t i = 0; i < gradient.size(); ++i)
         gradient[i] = static_cast<float>(factor(i) * (1 + rng.unit()));
-      const std::vector<float> zeros(codec.count());
-      std::vector<float> residual(codec.count());
       std::vector<float> decoded(codec.count());
       std::vector<std::byte> bytes(codec.size());
       for (const auto& piece : codec.pieces())
-        ASSERT_TRUE(codec.encode(piece, gradient, zeros, residual, bytes));
-      ASSERT_TRUE(PushCodec::decode(codec.type(), parts_in(tensors, kCut, end), bytes, decoded));
+        ASSERT_TRUE(PushCodec::encode(piece, 0, gradient, bytes));
+      ASSERT_TRUE(codec.decode(bytes, decoded));
       for (std::size_t i = 0; i < gradient.size(); ++i)
         ASSERT_NEAR(decoded[i] / gradient[i], 1, 0.35) << "axis of " << side << ", value " << i;
     }
@@ -119,14 +140,14 @@ TEST_F(Quantization, NeitherASpikeNorANaNReachesTheNextPush) {
 }
 
 TEST_F(Quantization, ATensorWithoutAGradientKeepsItsResidual) {
-  const PushCodec codec(Compression::Int4, model.tensors, 0, kFloats);
+  const PushCodec codec({Compression::Int4}, parts);
   const std::vector<float> zeros(kFloats);
   std::vector<float> next_residual = values;
   std::vector<std::byte> bytes(codec.size(), std::byte{1});
   for (const auto& piece : codec.pieces())
-    ASSERT_TRUE(codec.encode(piece, zeros, values, next_residual, bytes));
+    ASSERT_TRUE(PushCodec::encode_with_feedback(piece, zeros, values, next_residual, bytes));
   EXPECT_EQ(next_residual, values);
-  ASSERT_TRUE(PushCodec::decode(codec.type(), parts, bytes, values));
+  ASSERT_TRUE(codec.decode(bytes, values));
   EXPECT_EQ(values, zeros);
 }
 
@@ -135,9 +156,9 @@ TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
   values[0] = 1e-9F;
   view[5] = values[5] = -INFINITY;
   std::vector<float> decoded = view;
-  const ShardCodec codec(Compression::Int4, parts);
+  const PullCodec codec({Compression::Int4}, parts);
   std::vector<std::byte> bytes(codec.size());
-  ASSERT_TRUE(codec.encode_difference(values, view, bytes));
+  ASSERT_TRUE(codec.encode_difference(0, values, view, bytes));
   codec.decode(bytes, decoded, decoded);
   EXPECT_EQ(decoded, view);
   EXPECT_EQ(decoded[0], 1e-9F);
@@ -145,16 +166,17 @@ TEST_F(Quantization, AViewKeepsBuffersAndInfiniteMasksExact) {
 }
 
 TEST_F(Quantization, PayloadsOfAWrongSizeOrBaseAreRefused) {
-  EXPECT_FALSE(decode_push(Compression::Int4, pool.take(8), parts, pool));
+  EXPECT_FALSE(decode_push({Compression::Int4}, pool.take(8), parts, pool));
   Outputs outputs;
   Outbox out;
   out.begin({}, outputs);
   PullDecoder decoder(out, pool, model.tensors, shards);
   const auto decodes = [&](std::uint64_t process, std::uint64_t base, std::size_t size) {
-    const protocol::Parameters head{.format = {false, Compression::Int4, process, base + 1, base}};
+    const protocol::Parameters head{
+        .format = {false, {Compression::Int4}, process, base + 1, base}};
     return decoder.decode(0, head, copy_of(std::vector<std::byte>(size), pool)) != nullptr;
   };
-  const std::size_t size = ShardCodec(Compression::Int4, parts).size();
+  const std::size_t size = PullCodec({Compression::Int4}, parts).size();
   EXPECT_FALSE(decodes(1, 0, size));
   EXPECT_TRUE(decodes(1, 0, kFloats * sizeof(float)));
   EXPECT_FALSE(decodes(1, 1, size - 1));
@@ -164,9 +186,9 @@ TEST_F(Quantization, PayloadsOfAWrongSizeOrBaseAreRefused) {
   EXPECT_TRUE(decodes(1, 1, size));
 }
 
-TEST(PushCodec, SurvivesTheFuzzersCorpus) {
-  paceline::fuzzing::replay_and_mutate(PACELINE_CORPUS "/push_codec_fuzz", 1000,
-                                       fuzzing::fuzz_push_codec);
+TEST(ShardCodecs, SurviveTheFuzzersCorpus) {
+  paceline::fuzzing::replay_and_mutate(PACELINE_CORPUS "/shard_codec_fuzz", 300,
+                                       fuzzing::fuzz_shard_codec);
 }
 
 }  // namespace paceline::core::ps::quantization_test

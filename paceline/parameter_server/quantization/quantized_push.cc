@@ -4,8 +4,10 @@
 #include <map>
 #include <utility>
 
+#include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/quantization/push_codec.h"
+#include "paceline/parameter_server/shards.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -14,13 +16,20 @@ namespace {
 // withdraw a gradient or fail, so the residual changes only in finish().
 class PushEncoder {
  public:
-  explicit PushEncoder(PushCodec codec)
-      : codec_(std::move(codec)), residual_(codec_.count()), next_residual_(codec_.count()) {}
+  PushEncoder(PushCodec codec, bool has_feedback)
+      : codec_(std::move(codec)),
+        residual_(has_feedback ? codec_.count() : 0),
+        next_residual_(residual_.size()) {}
 
-  Compression type() const { return codec_.type(); }
+  bool has_feedback() const { return !residual_.empty(); }
+  bool fits(const protocol::Parameters& head) const {
+    return head.push_compression == codec_.compression() &&
+           head.push_has_feedback == has_feedback();
+  }
   Payload payload() const { return payload_; }
 
-  void begin(BufferPool& pool) {
+  void begin(BufferPool& pool, std::uint64_t seed) {
+    seed_ = seed;
     payload_ = pool.take(codec_.size());
     restart();
   }
@@ -33,11 +42,8 @@ class PushEncoder {
       return codec_.size();
     }
     const auto pieces = codec_.pieces();
-    while (
-        open_ > 0 && pieces[open_ - 1].first >= first &&
-        codec_.encode(pieces[open_ - 1], gradient, residual_, next_residual_, payload_->bytes())) {
+    while (open_ > 0 && pieces[open_ - 1].first >= first && encode(pieces[open_ - 1], gradient))
       --open_;
-    }
     return open_ < pieces.size() ? pieces[open_].offset : codec_.size();
   }
 
@@ -45,19 +51,30 @@ class PushEncoder {
   PushPart finish(const Payload& gradient) {
     if (advance(floats(gradient), 0) > 0) return {gradient};
     residual_.swap(next_residual_);
-    return {.payload = std::move(payload_), .compression = type()};
+    return {.payload = std::move(payload_), .compression = codec_.compression()};
   }
 
-  void clear_residual() { std::ranges::fill(residual_, 0.0F); }
+  // Withdraws the encoded pieces, because they include the residual.
+  void clear_residual(BufferPool& pool) {
+    std::ranges::fill(residual_, 0.0F);
+    begin(pool, seed_);
+  }
 
  private:
+  bool encode(const Piece& piece, std::span<const float> gradient) {
+    const std::span<std::byte> bytes = payload_->bytes();
+    if (!has_feedback()) return PushCodec::encode(piece, seed_, gradient, bytes);
+    return PushCodec::encode_with_feedback(piece, gradient, residual_, next_residual_, bytes);
+  }
+
   void restart() {
     open_ = codec_.pieces().size();
     final_from_ = codec_.count();
   }
 
   PushCodec codec_;
-  std::vector<float> residual_;
+  std::uint64_t seed_ = 0;
+  std::vector<float> residual_;  // Empty without error feedback.
   std::vector<float> next_residual_;
   MutablePayload payload_;
   std::size_t open_ = 0;  // Number of pieces that are not encoded yet.
@@ -66,13 +83,17 @@ class PushEncoder {
 
 class QuantizingEncoder final : public GradientEncoder {
  public:
-  QuantizingEncoder(std::shared_ptr<GradientEncoder> plain, EncoderOptions options)
-      : plain_(std::move(plain)), options_(std::move(options)) {}
+  QuantizingEncoder(std::shared_ptr<GradientEncoder> plain, EncoderOptions options,
+                    std::uint32_t group)
+      : plain_(std::move(plain)), options_(std::move(options)), group_(group) {}
+
+  std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
+    return plain_->gradients(count, batch);
+  }
 
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
-    for (std::uint32_t s = 0; s < compute.heads.size(); ++s)
-      begin(s, compute.heads[s].push_compression);
+    for (std::uint32_t s = 0; s < compute.heads.size(); ++s) begin(s, compute);
     if (encoders_.empty()) return plain_->make(trainer, compute, cancelled);
 
     Compute inner = compute;
@@ -84,20 +105,24 @@ class QuantizingEncoder final : public GradientEncoder {
       if (compute.send_ahead) compute.send_ahead(shard, std::move(payload), offset);
     };
     GradientComputed computed = plain_->make(trainer, inner, cancelled);
-    if (computed.samples > 0) finish(computed);
+    if (computed.samples > 0 && !computed.parts.empty()) finish(computed);
     return computed;
   }
 
  private:
-  void begin(std::uint32_t index, Compression type) {
-    if (encoders_.contains(index) && encoders_.at(index).type() != type) encoders_.erase(index);
-    if (!is_quantized(type)) return;
+  void begin(std::uint32_t index, const Compute& compute) {
+    const protocol::Parameters& head = compute.heads[index];
+    if (encoders_.contains(index) && !encoders_.at(index).fits(head)) encoders_.erase(index);
+    if (!is_quantized(head.push_compression.type)) return;
     if (!encoders_.contains(index)) {
       const protocol::Shard& shard = options_.shards[index];
-      encoders_.emplace(index,
-                        PushCodec(type, options_.tensors, shard.begin, shard.begin + shard.count));
+      const auto parts = parts_in(options_.tensors, shard.begin, shard.begin + shard.count);
+      encoders_.try_emplace(index, PushCodec(head.push_compression, parts), head.push_has_feedback);
     }
-    encoders_.at(index).begin(*options_.pool);
+    // The seed must not depend on the worker, or on how many steps it has made.
+    const Rng step = Rng(options_.seed).stream("push", head.version).stream("batch", compute.begin);
+    encoders_.at(index).begin(*options_.pool,
+                              step.stream("group", group_).stream("shard", index).next());
   }
 
   // The run clips or drops a spike by its norm. The spike's residual would pass that check with the
@@ -106,16 +131,14 @@ class QuantizingEncoder final : public GradientEncoder {
     constexpr double kSpike = 8;  // An Int4 residual has about an eighth of its gradient's norm.
     const bool follows_spike = std::exchange(last_norm_, computed.norm) > kSpike * computed.norm;
     for (auto& [shard, encoder] : encoders_) {
-      if (follows_spike) {
-        encoder.clear_residual();
-        encoder.begin(*options_.pool);
-      }
+      if (follows_spike && encoder.has_feedback()) encoder.clear_residual(*options_.pool);
       computed.parts[shard] = encoder.finish(computed.parts[shard].payload);
     }
   }
 
   std::shared_ptr<GradientEncoder> plain_;
   EncoderOptions options_;
+  std::uint32_t group_;
   std::map<std::uint32_t, PushEncoder> encoders_;  // By shard.
   double last_norm_ = 0;
 };
@@ -123,17 +146,18 @@ class QuantizingEncoder final : public GradientEncoder {
 }  // namespace
 
 std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncoder> plain,
-                                                   const EncoderOptions& options) {
-  return std::make_shared<QuantizingEncoder>(std::move(plain), options);
+                                                   const EncoderOptions& options,
+                                                   std::uint32_t group) {
+  return std::make_shared<QuantizingEncoder>(std::move(plain), options, group);
 }
 
-Result<Payload> decode_push(Compression type, const Payload& payload,
+Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
                             std::span<const ShardPart> parts, BufferPool& pool) {
-  if (!is_quantized(type) || !payload) return payload;
-  std::size_t count = 0;
-  for (const ShardPart& part : parts) count += part.count;
+  if (!is_quantized(compression.type) || !payload) return payload;
+  const PushCodec codec(compression, parts);
+  const std::size_t count = codec.count();
   const MutablePayload gradient = pool.take(count * sizeof(float));
-  if (!PushCodec::decode(type, parts, payload->bytes(), floats(gradient))) {
+  if (!codec.decode(payload->bytes(), floats(gradient))) {
     return fail(Code::InvalidArgument,
                 cat(size_of(payload), " quantized bytes do not fit a shard of ", count, " floats"));
   }

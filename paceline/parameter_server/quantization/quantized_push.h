@@ -1,22 +1,29 @@
 #pragma once
 
+#include <cstdint>
 #include <memory>
 #include <span>
 
 #include "paceline/parameter_server/push/push.h"
 
-// Quantized pushes with error feedback (Seide et al. 2014). The worker adds the rounding error of
-// each push, its residual, to its next gradient. The server decodes a push when it arrives, and
-// keeps no state for that. So it holds, clips and applies all pushes alike, and a repeated push has
-// the same bytes.
+// Compressed pushes. The server decodes a push when it arrives, and keeps no state for that. So it
+// holds, clips and applies all pushes alike, and a repeated push has the same bytes.
+//
+// Under an asynchronous policy, Int8 and Int4 use error feedback (Seide et al. 2014). The worker
+// adds the rounding error of each push, its residual, to its next gradient. All other pushes depend
+// only on their gradient and their step. So the workers of a code's group send the same bytes, and
+// a cancelled or lost push leaves no trace.
 namespace paceline::core::ps {
 
-// Wraps an encoder of float32 gradients. It quantizes the shards whose Parameters ask for that.
+// Wraps an encoder whose payloads have one float32 for each parameter. It compresses the shards
+// whose Parameters ask for that. Under a code, workers with the same partitions have the same
+// `group`, and other workers have other ones.
 std::shared_ptr<GradientEncoder> with_quantization(std::shared_ptr<GradientEncoder> plain,
-                                                   const EncoderOptions& options);
+                                                   const EncoderOptions& options,
+                                                   std::uint32_t group = 0);
 
 // Returns the payload of a push in float32.
-Result<Payload> decode_push(Compression type, const Payload& payload,
+Result<Payload> decode_push(CompressionSpec compression, const Payload& payload,
                             std::span<const ShardPart> parts, BufferPool& pool);
 
 }  // namespace paceline::core::ps

@@ -182,6 +182,7 @@ class UpdateChecker {
   std::string check_part(const protocol::Update& update) const;
   std::string check_rate(const protocol::Update& update) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
+  std::string check_groups(const protocol::Update& update) const;
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
   std::string adopt(const core::ps::Server& server, std::uint32_t index, Moment& moment);
   std::string clip(const protocol::Update& update, std::vector<float>& mean) const;

@@ -177,6 +177,12 @@ class Drawer {
     Rng rng = Rng(seed_).stream("compression");
     if (rng.chance(2, 3)) return;
     scenario_.run.compression = rng.chance(1, 4) ? Compression::Int8 : Compression::Int4;
+    if (rng.chance(1, 2)) return;
+    scenario_.run.compression = Compression::LowRank;
+    scenario_.run.compression_rank = static_cast<std::uint32_t>(rng.below(3));
+    if (!scenario_.tensors.empty() || rng.chance(1, 2)) return;  // Small tensors use Int4.
+    scenario_.tensors = {{40 * std::uint64_t{scenario_.run.servers}, 32}, {5, 1}};
+    scenario_.parameter_count = scenario_.tensors[0].size() + 5;
   }
 
   void draw_speeds() {

@@ -215,7 +215,7 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
       !same_bits(floats(payload), floats(part))) {
     return cat("invariant 2: the gradient of ", to_string(push), " is not what was computed");
   }
-  if (step.is_void && is_quantized(message.compression)) return {};  // Its shards may be gone.
+  if (step.is_void && is_quantized(message.compression.type)) return {};  // Its shards may be gone.
   HeapPool pool;
   const auto parts = step.is_void ? std::vector<ShardPart>() : parts_of(server);
   const auto gradient = core::ps::decode_push(message.compression, payload, parts, pool);
@@ -225,7 +225,7 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
     return cat("invariant 2: two different gradients as ", to_string(push));
   }
   kept = *gradient;
-  if (is_quantized(message.compression)) step.unquantized_norm = made.norm;
+  if (is_quantized(message.compression.type)) step.unquantized_norm = made.norm;
   step.samples = message.samples;
   step.taken = message.samples + message.failed;
   step.is_pushed = true;
@@ -600,6 +600,22 @@ std::string UpdateChecker::decode(const protocol::Update& update, std::vector<fl
   return {};
 }
 
+// Lossy pushes are the same for all workers with the same partitions.
+std::string UpdateChecker::check_groups(const protocol::Update& update) const {
+  std::map<std::uint32_t, const Step*> groups;  // By their first partitions.
+  for (const PushId& push : update.pushes) {
+    const auto held = code_->linear->partitions_of(code_->slots_of({push}).front());
+    if (held.empty()) continue;
+    const Step& step = steps_.at(push);
+    const Step& first = *groups.try_emplace(held.front(), &step).first->second;
+    for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
+      if (!same_bits(floats(step.gradient[s]), floats(first.gradient[s])))
+        return cat("invariant 7: ", to_string(push), " differs from the push of its group");
+    }
+  }
+  return {};
+}
+
 // For invariant 7, this recomputes the plain mean over the superstep's samples.
 std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector<float>& mean) {
   const Step& step = steps_.at(update.pushes.front());
@@ -628,11 +644,16 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
     return {};
   }
   if (code_->linear->is_approximate()) return {};  // Such a code does not guarantee the plain mean.
+  double tolerance = 1e-5;
+  if (step.unquantized_norm) {
+    if (std::string wrong = check_groups(update); !wrong.empty()) return wrong;
+    tolerance = scenario_.run.compression == Compression::LowRank ? 10 : 1.01 / 14;
+  }
   double error = 0;
   for (std::size_t i = 0; i < sum.size(); ++i) {
     error = std::max(error, std::abs(sum[i] - static_cast<double>(mean[i])));
   }
-  if (error <= 1e-5 * std::max(1e-3, size)) return {};
+  if (error <= tolerance * std::max(1e-3, size)) return {};
   return cat("invariant 7: the decoded mean is off by ", error, ", the gradients are up to ", size);
 }
 
@@ -643,7 +664,7 @@ std::string UpdateChecker::clip(const protocol::Update& update, std::vector<floa
   double square = 0;
   for (const float value : mean) square += std::pow(static_cast<double>(value), 2);
   const std::optional<double>& unquantized = steps_.at(update.pushes.front()).unquantized_norm;
-  if (unquantized && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
+  if (unquantized && !code_ && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
   const double norm = update.norm.value_or(std::sqrt(square));
   if (std::abs(norm - std::sqrt(square)) > 1e-4 * norm + 1e-12)
     return cat("invariant 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);

@@ -4,7 +4,7 @@
 #include <cmath>
 
 #include "paceline/base/text.h"
-#include "paceline/parameter_server/quantization/shard_codec.h"
+#include "paceline/parameter_server/quantization/pull_codec.h"
 
 namespace paceline::sim {
 namespace {
@@ -13,8 +13,20 @@ bool has_bits_of(std::span<const float> a, std::span<const float> b) {
   return std::ranges::equal(std::as_bytes(a), std::as_bytes(b));
 }
 
+// The signs keep about 0.57 of the squared distance.
+bool is_nearer(std::span<const float> exact, std::span<const float> before,
+               std::span<const float> after) {
+  double gain = 0;
+  for (std::size_t i = 0; i < exact.size(); ++i) {
+    gain += std::pow(exact[i] - before[i], 2) - std::pow(exact[i] - after[i], 2);
+    gain += std::pow(2e-7F * exact[i], 2);
+  }
+  return !(gain < 0);
+}
+
 bool is_one_rounding(Compression type, std::span<const float> exact, std::span<const float> before,
                      std::span<const float> after) {
+  if (type == Compression::LowRank) return is_nearer(exact, before, after);
   float largest = 0;
   for (std::size_t i = 0; i < exact.size(); ++i)
     largest = std::max(largest, std::abs(exact[i] - before[i]));
@@ -33,12 +45,13 @@ std::string ViewChecker::served(Shard shard, std::span<const ShardPart> parts,
   const auto sent = floats(payload).subspan(format.has_exact ? shard.exact.size() : 0);
   std::vector<float> view(sent.begin(), sent.end());
   if (format.base != 0) {
-    const core::ps::ShardCodec codec(format.type, parts);
+    const core::ps::PullCodec codec(format.compression, parts);
     view = numbered_.at({format.server_process, format.base});
     for (auto rest = std::as_bytes(sent); !rest.empty(); rest = rest.subspan(codec.size())) {
       const std::vector<float> before = view;
       codec.decode(rest.first(codec.size()), before, view);
-      if (rest.size() == codec.size() && !is_one_rounding(format.type, shard.exact, before, view))
+      if (rest.size() == codec.size() &&
+          !is_one_rounding(format.compression.type, shard.exact, before, view))
         return cat("invariant 2: a quantized pull is too far from version ", head.version);
     }
   }

@@ -43,8 +43,8 @@ TEST_F(RosterTest, CutsTheModelAndSaysWhatEachPartIs) {
   ASSERT_TRUE(second);
   EXPECT_EQ(second->begin, 5U);
   EXPECT_THAT(second->parts,
-              ElementsAre(ShardPart{1, TensorKind::Trained}, ShardPart{3, TensorKind::Buffer},
-                          ShardPart{1, TensorKind::Frozen}));
+              ElementsAre(ShardPart{.count = 1, .columns = 3, .first_column = 2},
+                          ShardPart{3, TensorKind::Buffer}, ShardPart{1, TensorKind::Frozen}));
   roster_.initialised(1);
   EXPECT_FALSE(roster_.configure(1)) << "it has its parameters";
 }

@@ -1,5 +1,7 @@
 #include "paceline/parameter_server/push/coded/code_word.h"
 
+#include <algorithm>
+#include <map>
 #include <utility>
 
 #include "paceline/algo/coding/encode.h"
@@ -7,6 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::core::ps::coded {
 namespace {
@@ -89,12 +92,30 @@ class CodeWordMerger final : public PushMerger {
 
 std::shared_ptr<GradientEncoder> make_code_word_maker(const EncoderOptions& options,
                                                       const coding::GradientCode& code) {
-  return std::make_shared<CodeWordEncoder>(options, code);
+  auto encoder = std::make_shared<CodeWordEncoder>(options, code);
+  if (!sends_group_sums(code)) return encoder;
+  const auto partitions = code.partitions_of(slot_in(options.coding, options.worker).value_or(0));
+  return with_quantization(std::move(encoder), options, partitions.empty() ? 0 : partitions[0]);
 }
 
 std::unique_ptr<PushMerger> make_code_word_merger(const protocol::Configure& configure,
                                                   std::unique_ptr<coding::GradientCode> code) {
   return std::make_unique<CodeWordMerger>(configure, std::move(code));
+}
+
+bool sends_group_sums(const coding::GradientCode& code) {
+  if (code.shape().components != 1) return false;
+  std::map<std::uint32_t, std::span<const std::uint32_t>> groups;  // By each of their partitions.
+  for (std::uint32_t worker = 0; worker < code.shape().workers; ++worker) {
+    const auto is_one = [](double weight) { return weight == 1; };
+    if (!std::ranges::all_of(code.encoding_of(worker), is_one)) return false;
+    const std::span<const std::uint32_t> held = code.partitions_of(worker);
+    for (const std::uint32_t partition : held) {
+      if (!std::ranges::equal(groups.try_emplace(partition, held).first->second, held))
+        return false;
+    }
+  }
+  return true;
 }
 
 }  // namespace paceline::core::ps::coded

@@ -14,4 +14,9 @@ std::shared_ptr<GradientEncoder> make_code_word_maker(const EncoderOptions& opti
 std::unique_ptr<PushMerger> make_code_word_merger(const protocol::Configure& configure,
                                                   std::unique_ptr<coding::GradientCode> code);
 
+// Returns true if each word is the plain sum of one group's partitions, as under frc. Only such a
+// code can take lossy words. Any other decoding would amplify their errors, by factors that depend
+// on who was late.
+bool sends_group_sums(const coding::GradientCode& code);
+
 }  // namespace paceline::core::ps::coded

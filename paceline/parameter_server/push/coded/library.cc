@@ -57,12 +57,14 @@ class LibraryCode final : public GradientCode {
       : coding_(std::move(coding)),
         spec_(code.spec()),
         code_(std::move(code.linear)),
-        low_rank_(std::move(code.low_rank)) {}
+        low_rank_(std::move(code.low_rank)),
+        takes_lossy_pushes_(!low_rank_ && sends_group_sums(*code_)) {}
 
   std::string spec() const override { return spec_; }
   std::uint32_t partitions() const override { return code_->shape().partitions; }
   std::uint32_t stragglers() const override { return code_->shape().stragglers; }
   bool needs_whole_tensors() const override { return low_rank_.has_value(); }
+  bool takes_lossy_pushes() const override { return takes_lossy_pushes_; }
   std::optional<std::uint64_t> low_rank_size(const TensorShape& shape,
                                              std::uint32_t rank) const override {
     return coding::low_rank_size(coding::form_under(*code_), shape, rank);
@@ -89,6 +91,7 @@ class LibraryCode final : public GradientCode {
   std::string spec_;
   std::shared_ptr<const coding::GradientCode> code_;
   std::optional<coding::LowRankOptions> low_rank_;
+  bool takes_lossy_pushes_;
 };
 
 class Library final : public CodeLibrary {
