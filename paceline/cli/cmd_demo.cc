@@ -56,8 +56,8 @@ std::vector<DemoRun> demo_runs(const DemoTask& task) {
       {"SSP", {"--sync=ssp:3"}},
       {"DynamicSSP", {"--sync=dssp:3-15"}},
       {"ElasticBSP", {"--sync=elastic_bsp:15"}},
-      {"low-rank code, faults",
-       {"--code=lowrank(frc:s=1)"},
+      {"code + codec, faults",
+       {"--code=frc:s=1", "--compression=lowrank"},
        {{0.15, 0, os::suspend_process, "frozen"},
         {0.35, 0, os::resume_process, "resumed"},
         {0.55, 1, os::kill_process, "killed"}}},
@@ -142,13 +142,12 @@ std::string demo_table(const report::Json& runs) {
   return table.text();
 }
 
-// Late and dead workers upload nothing, so the table alone would overstate what the code saves.
+// Late and dead workers upload nothing, so the table alone would overstate what the codec saves.
 std::string code_savings_note(const report::Json& summary) {
   const report::Json& bytes = report::field(summary, "bytes");
   const double saved = report::number(bytes, "saved").value_or(0);
-  if (saved <= 0) return "The layers were too small for the low-rank code to save bytes.";
   const double uncoded = saved + report::transferred_bytes(summary);
-  return cat("The low-rank code saved ", fixed(100 * saved / uncoded, 0),
+  return cat("The lossy low-rank codec saved ", fixed(100 * saved / uncoded, 0),
              "% of its run's traffic, in both directions together.");
 }
 

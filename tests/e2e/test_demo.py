@@ -20,7 +20,7 @@ def test_the_demo_compares_its_runs_and_kills_a_worker(paceline):
     demo = paceline("demo", "--data", "generated", env={"PATH": ""})
     assert demo.code == 0, demo.err
     rows = dict(ROW.findall(demo.out))
-    assert list(rows) == ["one fast worker", "BSP", "ASP", "SSP", "DynamicSSP", "ElasticBSP", "low-rank code, faults"]
+    assert list(rows) == ["one fast worker", "BSP", "ASP", "SSP", "DynamicSSP", "ElasticBSP", "code + codec, faults"]
     assert min(map(float, rows.values())) > 50  # Guessing gives 10%.
     text = " ".join(demo.out.split())
     assert "generated data" in text and "speeds are emulated" in text
@@ -30,7 +30,7 @@ def test_the_demo_compares_its_runs_and_kills_a_worker(paceline):
     assert "speeds are emulated" in page["description"] and page["problems"] == []
     assert "lost" not in [alert["kind"] for alert in page["runs"][-1]["status"]["alerts"]]
     coded = json.loads((report.parent / "7/latest/summary.json").read_text())
-    assert coded["code"].startswith("lowrank")
+    assert (coded["code"], coded["compression"]) == ("frc:s=1", "lowrank")
     # On a very busy machine the run may end before the demo can kill a worker.
     assert ("was killed" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
     printed = dict(ROW.findall((ROOT / "README.md").read_text()))
