@@ -340,11 +340,19 @@ const UpdateChecker::Moment* UpdateChecker::find(const core::Checkpoint* checkpo
     return moment.version == checkpoint->version && moment.samples == checkpoint->samples &&
            (same_bits(moment.parameters, parameters) || same_bits(moment.parameters, exact));
   };
-  auto found = std::find_if(former_.rbegin(), former_.rend(), [&](const Moment& moment) {
-    return has_model(moment) && std::ranges::mismatch(state, moment.state).in1 == state.end();
-  });
-  if (found == former_.rend()) found = std::find_if(former_.rbegin(), former_.rend(), has_model);
-  return found == former_.rend() ? nullptr : &*found;
+  // Under a low-rank code, the oracle's state is only close to that of the servers.
+  const Moment* nearest = nullptr;
+  double min_distance = HUGE_VAL;
+  for (const Moment& moment : former_) {
+    if (!has_model(moment)) continue;
+    double distance = 0;
+    for (std::size_t i = 0; i < std::min(state.size(), moment.state.size()); ++i)
+      distance += std::abs(static_cast<double>(state[i] - moment.state[i]));
+    if (distance > min_distance) continue;
+    nearest = &moment;
+    min_distance = distance;
+  }
+  return nearest;
 }
 
 std::string UpdateChecker::rolled_back(const core::Checkpoint* model,
