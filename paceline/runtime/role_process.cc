@@ -259,7 +259,7 @@ Result<int> coordinate(RunProcess& process) {
   if (const auto& from = *checkpoint; from && start.term == 0)
     process.send(Notice{cat("resuming from ", from->position_text(), ": ", from->file)});
   auto options = store::coordinator_options(config);
-  if (start.has_trained) options.quorum = {};
+  if (start.has_trained) options.quorum = {.timeout = options.quorum.timeout};
   options.machines = start.machines;
   options.history = core::agent::history_of(start, process.job().generation, std::move(*checkpoint),
                                             process.job().before);
@@ -273,7 +273,7 @@ Result<int> coordinate(RunProcess& process) {
                                 .must_split = config.sync.split_batches == store::SplitBatches::On,
                                 .takes_over = config.sync.take_over,
                                 .is_exact = config.sync.exact,
-                                .compression = config.sync.compression,
+                                .compression = config.sync.compression_type(),
                                 .timeouts = options.timeouts,
                                 .quorum = options.quorum,
                                 .checkpoints = options.checkpoints,
@@ -380,7 +380,7 @@ core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& 
                                                    : 0U,
           .own = info.memory,
           .is_asynchronous = policy && (*policy)->is_asynchronous(),
-          .compression = config.sync.compression};
+          .compression = config.sync.compression_type()};
 }
 
 int run_role(const std::string& folder, NodeId node) {
