@@ -87,7 +87,11 @@ def _unneeded_files(training: Training, hosts: Sequence[str]) -> dict[str, list[
     if training.stragglers is None:
         return {}
     folder = Path(portable(training.paths["--data"]))
-    words = [folder.absolute(), f"--hosts={len(hosts) + 1}", f"--stragglers={min(training.stragglers, len(hosts))}"]
+    words = [
+        str(folder.absolute()),
+        f"--hosts={len(hosts) + 1}",
+        f"--stragglers={min(training.stragglers, len(hosts))}",
+    ]
     plan = json.loads(subprocess.run([paceline_program(), "partition", "--json", *words], capture_output=True).stdout)
     if error := plan.get("error"):
         raise InvalidArgument(error["what"], error["fix"], error["where"])
