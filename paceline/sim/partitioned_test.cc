@@ -72,6 +72,16 @@ TEST(PartitionedData, BspGoesOnWithTheOtherHolder) {
   expect_weights_of_one_machine(run(scenario));
 }
 
+TEST(PartitionedData, AGroupSpansHostsThatHaveSeveralWorkers) {
+  TestScenario scenario = six_hosts();
+  for (HostSpec& host : scenario.hosts) host.workers = 2;
+  scenario.run.workers = 12;
+  scenario.hosts[0].partitions = {0, 1, 2, 3, 4, 5};
+  scenario.host_faults = {{HostFault::Kind::Pause, 1, seconds(5), seconds(8)}};
+  scenario.longest_step = milliseconds(1200);
+  expect_weights_of_one_machine(run(scenario));
+}
+
 TEST(PartitionedData, OutlivesItsMasterAndANewCoordinatorSeesNoFalseLoss) {
   TestScenario scenario = six_hosts();
   scenario.faults = {{.node = kCoordinator, .at = seconds(5)}};

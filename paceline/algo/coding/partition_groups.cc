@@ -1,6 +1,7 @@
 #include "paceline/algo/coding/partition_groups.h"
 
 #include <algorithm>
+#include <functional>
 #include <map>
 #include <numeric>
 #include <tuple>
@@ -9,30 +10,46 @@
 namespace paceline::coding {
 namespace {
 
+using Indices = std::vector<std::uint32_t>;
+
 // A group whose workers are chosen, while it collects its partitions.
 struct Team {
   PartitionGroup group;
-  std::vector<std::uint32_t> held;  // Holdings of each of its workers.
+  Indices held;  // Holdings of each of its workers.
   std::uint64_t samples = 0;
 };
 
-std::vector<Team> form_teams(std::span<const std::vector<std::uint32_t>> holdings,
-                             std::size_t team_size) {
-  std::map<std::vector<std::uint32_t>, std::vector<std::uint32_t>> peers;
-  for (std::uint32_t worker = 0; worker < holdings.size(); ++worker) {
-    if (!holdings[worker].empty()) peers[holdings[worker]].push_back(worker);
-  }
-  std::vector<Team> teams;
-  for (const auto& [held, workers] : peers) {
-    const std::size_t first = teams.size();
-    const auto count = std::clamp<std::size_t>(workers.size() / team_size, 1, held.size());
-    teams.resize(first + count, Team{.group = {}, .held = held});
-    // Without stragglers, a second worker of a team would only repeat the first one.
-    const std::size_t employed = team_size == 1 ? count : workers.size();
-    for (std::size_t i = 0; i < employed; ++i)
-      teams[first + i % count].group.workers.push_back(workers[i]);
-  }
+// Returns the most teams that can each have `size` workers of different hosts.
+std::size_t count_teams(const std::map<std::uint32_t, Indices>& by_host, std::size_t size,
+                        std::size_t max_teams) {
+  const auto fits = [&](std::size_t teams) {
+    std::size_t usable = 0;
+    for (const auto& [host, workers] : by_host) usable += std::min(workers.size(), teams);
+    return usable >= teams * size;
+  };
+  std::size_t teams = 1;
+  while (teams < max_teams && fits(teams + 1)) ++teams;
   return teams;
+}
+
+// Adds the teams of the workers that have the same holdings. No team gets two workers of one host.
+void add_teams(const Indices& held, const std::map<std::uint32_t, Indices>& by_host,
+               std::size_t team_size, std::vector<Team>& teams) {
+  const std::size_t count = count_teams(by_host, std::min(team_size, by_host.size()), held.size());
+  std::vector<std::pair<std::size_t, std::uint32_t>> queue;  // With each one's place on its host.
+  for (const auto& [host, workers] : by_host) {
+    for (std::size_t place = 0; place < std::min(workers.size(), count); ++place)
+      queue.emplace_back(place, workers[place]);
+  }
+  // Without stragglers a team needs one worker. Each host then gets a team before any gets two.
+  if (team_size == 1) {
+    std::ranges::sort(queue);
+    queue.resize(count);
+  }
+  const std::size_t first = teams.size();
+  teams.resize(first + count, Team{.group = {}, .held = held});
+  for (std::size_t i = 0; i < queue.size(); ++i)
+    teams[first + i % count].group.workers.push_back(queue[i].second);
 }
 
 // Partitions with few holders choose first, and then large ones. A full team is preferred, because
@@ -61,36 +78,50 @@ void deal_partitions(std::span<const std::uint64_t> sizes, std::size_t team_size
   }
 }
 
-// The worker joins the smallest group whose partitions it holds, if there is one.
-void reinforce(std::vector<PartitionGroup>& groups, std::uint32_t worker,
-               const std::vector<std::uint32_t>& held) {
+// The worker joins the smallest group whose partitions it holds, unless its host is there already.
+void reinforce(std::vector<PartitionGroup>& groups, std::uint32_t worker, const Indices& held,
+               const Indices& hosts) {
+  const auto is_neighbour = [&](std::uint32_t other) { return hosts[other] == hosts[worker]; };
   PartitionGroup* smallest = nullptr;
   for (PartitionGroup& group : groups) {
     if (!std::ranges::includes(held, group.partitions)) continue;
+    if (std::ranges::any_of(group.workers, is_neighbour)) continue;
     if (smallest == nullptr || group.workers.size() < smallest->workers.size()) smallest = &group;
   }
-  if (smallest == nullptr) return;
-  smallest->workers.insert(std::ranges::lower_bound(smallest->workers, worker), worker);
+  if (smallest != nullptr) smallest->workers.push_back(worker);
 }
 
 }  // namespace
 
-std::vector<PartitionGroup> group_by_partitions(
-    std::span<const std::uint64_t> sizes, std::span<const std::vector<std::uint32_t>> holdings,
-    std::uint32_t stragglers) {
+std::vector<PartitionGroup> group_by_partitions(std::span<const std::uint64_t> sizes,
+                                                std::span<const Indices> holdings,
+                                                std::uint32_t stragglers, Indices hosts) {
+  if (std::ranges::adjacent_find(hosts, std::not_equal_to{}) == hosts.end()) {
+    hosts.resize(holdings.size());
+    std::iota(hosts.begin(), hosts.end(), 0U);
+  }
+  std::map<Indices, std::map<std::uint32_t, Indices>> peers;  // By their holdings, and their host.
+  for (std::uint32_t worker = 0; worker < holdings.size(); ++worker) {
+    if (!holdings[worker].empty()) peers[holdings[worker]][hosts[worker]].push_back(worker);
+  }
   const std::size_t team_size = std::size_t{stragglers} + 1;
-  std::vector<Team> teams = form_teams(holdings, team_size);
+  std::vector<Team> teams;
+  for (const auto& [held, by_host] : peers) add_teams(held, by_host, team_size, teams);
   deal_partitions(sizes, team_size, teams);
+
   std::vector<PartitionGroup> groups;
+  std::vector<bool> is_employed(holdings.size());
   for (Team& team : teams) {
+    if (team.group.partitions.empty()) continue;
     std::ranges::sort(team.group.partitions);
-    if (!team.group.partitions.empty()) groups.push_back(team.group);
+    for (const std::uint32_t worker : team.group.workers) is_employed[worker] = true;
+    groups.push_back(team.group);
   }
   std::ranges::sort(groups, {}, &PartitionGroup::partitions);
-  for (const Team& team : teams) {
-    if (stragglers == 0 || !team.group.partitions.empty()) continue;
-    for (const std::uint32_t worker : team.group.workers) reinforce(groups, worker, team.held);
+  for (std::uint32_t worker = 0; worker < holdings.size() && stragglers > 0; ++worker) {
+    if (!is_employed[worker]) reinforce(groups, worker, holdings[worker], hosts);
   }
+  for (PartitionGroup& group : groups) std::ranges::sort(group.workers);
   return groups;
 }
 

@@ -19,16 +19,18 @@ struct PartitionGroup {
 //
 //   sizes       [partitions] Samples in each partition.
 //   holdings    [workers] The ascending partitions that each worker can read.
-//   stragglers  Workers that a group should be able to lose.
+//   stragglers  Hosts that a group should be able to lose.
+//   hosts       [workers] A number for each worker's host. If the list is empty, or names only one
+//               host, each worker counts as a host.
 //
-// Workers with the same holdings form groups of at least stragglers + 1, as far as they are enough.
-// Neighbouring workers often share a host, so they go to different groups. Each partition goes to
-// one group that holds it, and the groups get similar numbers of samples. A partition that nobody
-// holds is in no group. A worker that no group needs is in none.
+// Workers with the same holdings form groups of at least stragglers + 1 hosts, as far as they are
+// enough. Each partition goes to one group that holds it, and the groups get similar numbers of
+// samples. A partition that nobody holds is in no group. A worker that no group needs is in none.
+// No group has two workers of one host, because they would stall together.
 //
 // The groups are sorted by their first partition.
 std::vector<PartitionGroup> group_by_partitions(
     std::span<const std::uint64_t> sizes, std::span<const std::vector<std::uint32_t>> holdings,
-    std::uint32_t stragglers);
+    std::uint32_t stragglers, std::vector<std::uint32_t> hosts = {});
 
 }  // namespace paceline::coding

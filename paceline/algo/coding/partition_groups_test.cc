@@ -22,7 +22,7 @@ TEST(PartitionGroups, FollowThePrivateFolders) {
   EXPECT_EQ(groups_of(holdings, 0), (Groups{{{1}, {0}}, {{2}, {1}}, {{0}, {2}}, {{3}, {3}}}));
 }
 
-TEST(PartitionGroups, DivideASharedDiskBySizeAndSeparateNeighbours) {
+TEST(PartitionGroups, DivideASharedDiskBySize) {
   const Lists holdings(5, {0, 1, 2, 3});
   EXPECT_EQ(groups_of(holdings, 1, {1, 9, 4, 4}), (Groups{{{1, 3}, {0, 2, 3}}, {{0, 2, 4}, {1}}}));
 }
@@ -34,6 +34,18 @@ TEST(PartitionGroups, EmployAWorkerWithAllDataWhereItHelps) {
   EXPECT_EQ(groups_of(sent_by_first, 1), (Groups{{{0, 2}, {0, 1}}, {{1, 3}, {2, 3}}}));
   const Lists lost_pair{{0, 1}, {0, 1}, {0, 1, 2, 3}};
   EXPECT_EQ(groups_of(lost_pair, 1), (Groups{{{0, 1}, {0, 1}}, {{2}, {2, 3}}}));
+}
+
+// Host 0 has all data, as under --on. Each host has two workers.
+TEST(PartitionGroups, SpanTheHosts) {
+  const std::vector<std::uint64_t> sizes(4, 5);
+  const std::vector<std::uint32_t> all{0, 1, 2, 3};
+  const Lists holdings{all, all, {2, 3}, {2, 3}, {0, 1}, {0, 1}, {2, 3}, {2, 3}};
+  EXPECT_EQ(group_by_partitions(sizes, holdings, 1, {0, 0, 1, 1, 2, 2, 3, 3}),
+            (Groups{{{0, 4}, {0}}, {{1, 5}, {1}}, {{2, 6}, {2}}, {{3, 7}, {3}}}));
+  const Lists shared(6, {0, 1});
+  EXPECT_EQ(group_by_partitions(std::span(sizes).first(2), shared, 0, {0, 0, 0, 1, 1, 1}),
+            (Groups{{{0}, {0}}, {{3}, {1}}}));
 }
 
 TEST(PartitionGroups, LeaveOutAMissingPartitionAndANeedlessWorker) {

@@ -58,9 +58,13 @@ void CodeGroup::make_for_partitions(const CoordinatorOptions& options,
                                     std::span<const WorkerId> workers) {
   workers = workers.first(std::min(workers.size(), kMaxCodeGroup));
   std::vector<std::vector<std::uint32_t>> holdings;
-  for (const WorkerId worker : workers) holdings.push_back(holders_->of(worker));
+  std::vector<std::uint32_t> hosts;
+  for (const WorkerId worker : workers) {
+    holdings.push_back(holders_->of(worker));
+    hosts.push_back(holders_->host_of(worker));
+  }
   protocol::Coding coding =
-      options.codes->place(options.code, holders_->sizes(), workers, holdings);
+      options.codes->place(options.code, holders_->sizes(), workers, holdings, std::move(hosts));
   if (adopt(options, coding)) return;
   std::vector<std::uint32_t> all(options.data_partitions);
   std::iota(all.begin(), all.end(), 0U);
@@ -100,7 +104,7 @@ std::optional<std::string> CodeGroup::weakness(const CoordinatorOptions& options
   }
   if (exposed.empty()) return std::nullopt;
   return cat(options.code, " needs groups of ", wanted,
-             " workers with the same partitions. Fewer have ",
+             " hosts with the same partitions. Fewer have ",
              name_partitions(std::vector(exposed.begin(), exposed.end())),
              ", so a straggler there may delay the run");
 }

@@ -10,6 +10,8 @@ namespace {
 
 // The workers of a new machine get ready one after the other. One change is enough for them all.
 constexpr Duration kWaitForMoreSpares = std::chrono::seconds(5);
+// Other holders of a lost worker's partitions are ready, so it gets only the time for a restart.
+constexpr Duration kWaitForHolder = std::chrono::seconds(2);
 
 }  // namespace
 
@@ -24,7 +26,8 @@ std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
   const auto regroup = [](std::string why) {
     return Stop{.why = std::move(why), .successor = Successor::Coordinator};
   };
-  const bool is_stuck = out_.now() - owed_at_ > options_.timeouts.workers;
+  const Duration timeout = options_.splits_data() ? kWaitForHolder : options_.timeouts.workers;
+  const bool is_stuck = out_.now() - owed_at_ > timeout;
   if (is_stuck || !group_.works_with(living)) {
     if (options_.splits_data()) return regroup("the partitions go to other workers");
     return regroup(cat(group_.coding().spec, " of ", group_.workers().size(),

@@ -617,7 +617,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   }
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
-  strategy_.holders().take(worker, join.partitions);
+  strategy_.holders().take(worker, *roster_.machines().of(worker), join.partitions);
   if (admitted->replaces) {
     failures_.note(failure_of(worker_node(worker), FailureCause::Connection,
                               "it came back before it was missed"));

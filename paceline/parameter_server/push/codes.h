@@ -48,11 +48,12 @@ class CodeLibrary {
   // Fails, and says what is allowed, if no such code exists for this number of workers.
   virtual Result<std::unique_ptr<GradientCode>> plan(const protocol::Coding& coding) const = 0;
   // These two take a repetition code that exists. place() forms its groups for partitioned data, as
-  // coding::group_by_partitions() does. `holdings` has an entry for each of the workers.
+  // coding::group_by_partitions() does. `holdings` and `hosts` have an entry for each worker.
   virtual std::uint32_t repetition_stragglers(const std::string& spec) const = 0;
   virtual protocol::Coding place(const std::string& spec, std::span<const std::uint64_t> sizes,
                                  std::span<const WorkerId> workers,
-                                 std::span<const std::vector<std::uint32_t>> holdings) const = 0;
+                                 std::span<const std::vector<std::uint32_t>> holdings,
+                                 std::vector<std::uint32_t> hosts) const = 0;
   // These two require that the coding names a code.
   virtual Result<std::shared_ptr<GradientEncoder>> encoder(const EncoderOptions& options) const = 0;
   virtual Result<std::unique_ptr<PushMerger>> merger(

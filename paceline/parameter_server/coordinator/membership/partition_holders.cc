@@ -30,15 +30,22 @@ Status PartitionHolders::check(const CoordinatorOptions& options,
               "copy the others to it, or train with --sync bsp or --code frc:s=1");
 }
 
-void PartitionHolders::take(WorkerId worker, const protocol::DataPartitions& partitions) {
+void PartitionHolders::take(WorkerId worker, const Machine& host,
+                            const protocol::DataPartitions& partitions) {
   if (partitions.sizes.size() < 2) return;
   sizes_ = partitions.sizes;
   held_[worker] = partitions.held;
+  hosts_[worker] = host.first_worker;
 }
 
 std::vector<std::uint32_t> PartitionHolders::of(WorkerId worker) const {
   const auto found = held_.find(worker);
   return found == held_.end() ? std::vector<std::uint32_t>() : found->second;
+}
+
+std::uint32_t PartitionHolders::host_of(WorkerId worker) const {
+  const auto found = hosts_.find(worker);
+  return found == hosts_.end() ? worker.value : found->second;
 }
 
 bool PartitionHolders::lacks(WorkerId worker, std::span<const std::uint32_t> partitions) const {

@@ -16,10 +16,13 @@ class PartitionHolders {
  public:
   // The error says why a worker with these partitions does not fit into the run.
   Status check(const CoordinatorOptions& options, const protocol::Join& join) const;
-  void take(WorkerId worker, const protocol::DataPartitions& partitions);  // They passed check().
+  // The partitions have passed check().
+  void take(WorkerId worker, const Machine& host, const protocol::DataPartitions& partitions);
 
   const std::vector<std::uint64_t>& sizes() const { return sizes_; }  // Empty until a worker joins.
   std::vector<std::uint32_t> of(WorkerId worker) const;
+  // Returns the lowest rank on the worker's host. Until the worker joins, it returns its own rank.
+  std::uint32_t host_of(WorkerId worker) const;
   // Returns true if the worker has joined without one of these ascending partitions.
   bool lacks(WorkerId worker, std::span<const std::uint32_t> partitions) const;
   // Returns the partitions that none of these workers holds.
@@ -28,6 +31,7 @@ class PartitionHolders {
  private:
   std::vector<std::uint64_t> sizes_;
   std::map<WorkerId, std::vector<std::uint32_t>> held_;
+  std::map<WorkerId, std::uint32_t> hosts_;
 };
 
 }  // namespace paceline::core::ps

@@ -34,13 +34,14 @@ std::optional<Stop> PartitionWatch::tick() {
   const auto has_kept_its_copies = [](const PartitionStats& is, const PartitionStats& was) {
     return is.copies >= was.copies;
   };
-  stats_.partitions.resize(counted.size());
+  std::vector<PartitionStats> before = stats_.partitions;
+  before.resize(counted.size());
   const bool is_new_wait = missing_.empty() && !holders_.missing(roster_.ready_workers()).empty();
-  const bool is_loss =
-      is_new_wait || !std::ranges::equal(counted, stats_.partitions, has_kept_its_copies);
+  const bool is_loss = is_new_wait || !std::ranges::equal(counted, before, has_kept_its_copies);
   if (!is_loss || now - confirmed_at_ >= kLossCountsAfter) {
     confirmed_at_ = now;
-    report(std::exchange(stats_.partitions, std::move(counted)));
+    stats_.partitions = std::move(counted);
+    report(before);
   }
   if (missing_.empty() || now - missing_since_ < options_.quorum.timeout) return std::nullopt;
   return Stop{ExitCode::Failed, cat("no host has brought ", name_partitions(missing_), " within ",

@@ -114,9 +114,11 @@ class Library final : public CodeLibrary {
 
   protocol::Coding place(const std::string& spec, std::span<const std::uint64_t> sizes,
                          std::span<const WorkerId> workers,
-                         std::span<const std::vector<std::uint32_t>> holdings) const override {
+                         std::span<const std::vector<std::uint32_t>> holdings,
+                         std::vector<std::uint32_t> hosts) const override {
     protocol::Coding coding{.spec = spec};
-    const auto groups = coding::group_by_partitions(sizes, holdings, repetition_stragglers(spec));
+    const auto groups =
+        coding::group_by_partitions(sizes, holdings, repetition_stragglers(spec), std::move(hosts));
     for (const coding::PartitionGroup& group : groups) {
       for (const std::uint32_t member : group.workers) {
         ++coding.workers;

@@ -89,7 +89,7 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
     if (!result) {
       Error error = result.error();
       error.what = cat("partition ", partitions_[h], " of step ", compute.step, ": ", error.what,
-                       "; under a gradient code every worker depends on it");
+                       data_ ? "" : "; under a gradient code every worker depends on it");
       computed.error = to_string(error);
       return computed;
     }
