@@ -140,7 +140,8 @@ Placement place(const PartitionArgs& args, const train::Manifest& manifest) {
   Placement plan{args.out.empty() ? args.files.front() : args.out, stragglers_of(args), {}};
   std::vector<std::uint32_t> all(manifest.partitions.size());
   std::iota(all.begin(), all.end(), 0);
-  plan.hosts.resize(args.hosts.value_or(usual_groups(all.size()) * (plan.stragglers + 1)));
+  const std::uint32_t usual_hosts = usual_groups(all.size()) * (plan.stragglers + 1);
+  plan.hosts.resize(args.hosts.value_or(std::min(usual_hosts, coding::kMaxWorkers)));
   const std::vector holdings(plan.hosts.size(), all);
   const auto groups =
       coding::group_by_partitions(manifest.partition_sizes(), holdings, plan.stragglers);
@@ -191,6 +192,21 @@ std::string commands_of(const Placement& plan) {
              " --open\nand on each other host:\n  paceline join ADDRESS:PORT/TOKEN ", data, "\n");
 }
 
+// Hosts without a majority can admit no host, so they could not wait for a lost partition.
+void warn_of_a_large_group(const Placement& plan) {
+  const std::size_t hosts = plan.hosts.size();
+  const auto is_half = [&](const HostFiles& host) {
+    const auto group = static_cast<std::size_t>(
+        std::ranges::count(plan.hosts, host.partitions, &HostFiles::partitions));
+    return group < hosts && 2 * group >= hosts;
+  };
+  if (hosts <= 2 || std::ranges::none_of(plan.hosts, is_half)) return;
+  launch::notify(
+      "half of these hosts have the same partitions. If they all fail, the others have no "
+      "majority, and you must resume the run. With `paceline train --trust owner`, the run waits "
+      "for them instead, but it needs host 0");
+}
+
 std::string plan_text(const train::Manifest& manifest, const Placement& plan) {
   std::uint64_t bytes = 0;
   for (const train::Part& part : manifest.partitions)
@@ -225,6 +241,7 @@ int cmd_partition(const PartitionArgs& args) {
       wants_only_the_plan(args) ? read_partitions(args, *spec) : write_partitions(args, *spec);
   if (!manifest) return launch::report_error(manifest.error(), args.json);
   const Placement plan = place(args, *manifest);
+  warn_of_a_large_group(plan);
   if (args.json) {
     launch::print_json(plan_json(*manifest, plan));
   } else {

@@ -151,7 +151,7 @@ void say_beginning(const Hosting& hosting, const store::RunFolder& folder) {
   if (const auto manifest =
           hosting.shares_output && hosting.admission ? std::nullopt : manifest_of(config)) {
     for (const std::string& notice : preparation_report(config.data, *manifest)) notify(notice);
-    for (const std::string& notice : holdings_report(config.data)) notify(notice);
+    for (const std::string& notice : holdings_report(config)) notify(notice);
   }
   const std::string workers =
       cat(config.cluster.workers, config.cluster.workers == 1 ? " worker" : " workers");
@@ -341,7 +341,8 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   const std::string run = is_latest ? "latest" : launch::quoted(folder.path.string());
   if (hosting.config.is_script()) return cat("; --resume ", run, " goes on from there");
   const std::string inputs = input_words(hosting.config);
-  return cat("; to go on, type: paceline train --resume ", run, inputs.empty() ? "" : " ", inputs);
+  return cat("; to go on, type: paceline train --resume ", run, inputs.empty() ? "" : " ", inputs,
+             lacks_partitions(hosting.config.data) ? " --open" : "");
 }
 
 // `prefix` stands before the path of a model that is saved.

@@ -6,6 +6,7 @@
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/trainers/prepared/part_files.h"
 #include "paceline/trainers/prepared/prepare.h"
 #include "paceline/trainers/tabular/cells.h"
 
@@ -24,6 +25,14 @@ std::vector<std::uint32_t> absent_partitions(const train::PreparedData& data) {
 
 bool lacks_validation(const train::PreparedData& data) {
   return !data.has_validation && data.manifest.validation.rows > 0;
+}
+
+// A machine that trains alone reads all partitions anyway, and no other one could replace a file.
+Status verify_all(const train::PreparedData& data) {
+  for (const train::Part& part : data.manifest.partitions) {
+    if (auto ok = train::verify_part(data.folder, part); !ok) return ok;
+  }
+  return {};
 }
 
 }  // namespace
@@ -47,7 +56,7 @@ Status check_holdings(const store::RunSpec& spec, Workers workers) {
                 "all machines need the same manifest.json from `paceline partition`",
                 "data.partitions");
   }
-  if (data->holds_all()) return {};
+  if (data->holds_all()) return workers == Workers::MayGrow ? Status{} : verify_all(*data);
   const std::string lacks =
       cat(spec.data.path, " lacks ", name_partitions(absent_partitions(*data)));
   if (!spec.splits_data()) {
@@ -68,7 +77,14 @@ std::optional<std::uint32_t> stragglers_of_partitions(const store::RunSpec& spec
   return coding::repetition_stragglers(spec.code.scheme).value_or(0);  // BSP has no code.
 }
 
-std::vector<std::string> holdings_report(const store::RunSpec::Data& data) {
+bool lacks_partitions(const store::RunSpec::Data& data) {
+  if (data.prepared.empty()) return false;
+  return !train::find_parts(data.prepared).map(&train::PreparedData::holds_all).value_or(true);
+}
+
+std::vector<std::string> holdings_report(const store::RunSpec& spec) {
+  constexpr std::uint64_t kMinStepsInEpoch = 20;
+  const store::RunSpec::Data& data = spec.data;
   const auto parts = train::find_parts(data.prepared);
   std::vector<std::string> notices;
   if (!parts) return notices;
@@ -76,6 +92,12 @@ std::vector<std::string> holdings_report(const store::RunSpec::Data& data) {
     notices.push_back(parts->holds_all() ? cat("this machine has all ", count, " partitions")
                                          : cat("of ", count, " partitions, this machine has ",
                                                name_partitions(parts->held)));
+  }
+  const std::uint64_t step = data.partitions * spec.train.batch_size;
+  const std::uint64_t rows = parts->manifest.training_set().rows;
+  if (spec.splits_data() && rows < kMinStepsInEpoch * step) {
+    notices.push_back(cat("a step has a batch for each partition, and so ", step, " of the ", rows,
+                          " samples. So few steps may learn little. Use fewer partitions"));
   }
   if (lacks_validation(*parts)) {
     notices.push_back(cat(data.path,

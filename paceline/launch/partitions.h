@@ -24,7 +24,10 @@ Status check_holdings(const store::RunSpec& spec, Workers workers);
 // It returns nothing if each host needs all data.
 std::optional<std::uint32_t> stragglers_of_partitions(const store::RunSpec& spec);
 
+// Returns true if this host cannot train the run without others.
+bool lacks_partitions(const store::RunSpec::Data& data);
+
 // Returns notices that say what this host has and lacks.
-std::vector<std::string> holdings_report(const store::RunSpec::Data& data);
+std::vector<std::string> holdings_report(const store::RunSpec& spec);
 
 }  // namespace paceline::launch

@@ -56,6 +56,10 @@ std::string advice_on_waiting(const Json& status) {
   if (text(status, "code") != "none") {
     return cat(whom, ": a code with a larger s waits for fewer workers");
   }
+  if (!list(status, "partitions").empty() && family == "bsp") {
+    return cat(whom,
+               ": with `--code frc:s=1`, the first of two hosts with the same partitions counts");
+  }
   if (straggler != nullptr && field(status, "mode").is_null() &&
       (family == "bsp" || family == "ssp")) {
     return cat(whom, ": with `--sync elastic_bsp`, fast workers make more steps instead");
