@@ -87,6 +87,7 @@ nav:
           - explanation/gradient-codes.md
           - explanation/low-rank.md
           - explanation/quantization.md
+          - explanation/codec.md
           - explanation/determinism.md
       - Benchmarks:
           - explanation/speedup.md
