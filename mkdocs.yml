@@ -89,6 +89,7 @@ nav:
           - explanation/partitioned-data.md
           - explanation/low-rank.md
           - explanation/quantization.md
+          - explanation/codec.md
           - explanation/determinism.md
       - Benchmarks:
           - explanation/speedup.md
