@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from lightning.pytorch.loops.fetchers import _DataFetcher
     from lightning.pytorch.loops.progress import _Progress
     from numpy.typing import NDArray
-    from optuna import Trial
     from torch._C._distributed_c10d import Store
     from torch._ops import HigherOrderOperator, OpOverload
     from torch.autograd.graph import Node
@@ -767,10 +766,6 @@ def note_best_metric(trainer: Trainer, metrics: dict[str, object]) -> None:
 
 def load_best_model(trainer: Trainer) -> None:
     trainer._load_best_model()
-
-
-def trial_of(trainer: Trainer) -> Trial | dict[str, object] | None:
-    return trainer._trial
 
 
 def trl_tokens(trainer: Trainer) -> int | None:

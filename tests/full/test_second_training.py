@@ -1,6 +1,5 @@
 """A second train() or fit() is a phase of the run. The test runs this file as its script."""
 
-import copy
 import json
 import os
 import sys
@@ -13,30 +12,11 @@ pytestmark = pytest.mark.full
 
 
 def with_transformers():
-    """A search prunes its second trial.
-
-    Then an early model is the best one, and the last training freezes a part of it.
-    """
-    import optuna
+    """An early model is the best one, and the second training freezes a part of it."""
     from test_trainer import make_trainer
 
-    class Pruner(optuna.pruners.BasePruner):
-        def prune(self, study, trial):
-            return trial.number == 1
-
-    def space(trial):
-        return {"learning_rate": trial.suggest_float("learning_rate", 1e-3, 1e-2)}
-
     options = dict(samples=48, num_train_epochs=2, save_strategy="epoch", eval_strategy="epoch")
-    trainer = make_trainer("search", **options)
-    model = trainer.model
-    trainer.model_init = lambda: copy.deepcopy(model)
-    sampler = optuna.samplers.RandomSampler(paceline.rank())
-    best = trainer.hyperparameter_search(space, n_trials=2, backend="optuna", sampler=sampler, pruner=Pruner())
-    yield torch.tensor(best.objective)
-    trainer = paceline.prepare(
-        make_trainer("out", load_best_model_at_end=True, greater_is_better=True, **options, **best.hyperparameters)
-    )
+    trainer = paceline.prepare(make_trainer("out", load_best_model_at_end=True, greater_is_better=True, **options))
     for number in range(2):
         loss = trainer.train().training_loss
         assert number or trainer.state.best_global_step == 4
@@ -74,7 +54,7 @@ def with_lightning():
     yield from module.parameters()
 
 
-@pytest.mark.parametrize("train, steps", [(with_transformers, 28), (with_lightning, 32)])
+@pytest.mark.parametrize("train, steps", [(with_transformers, 16), (with_lightning, 32)])
 def test_both_workers_train_each_time_and_one_saves(tmp_path, monkeypatch, train, steps):
     from conftest import FORCE_SHARING, run_script
 
@@ -84,7 +64,7 @@ def test_both_workers_train_each_time_and_one_saves(tmp_path, monkeypatch, train
     assert done.returncode == 0, done.stderr
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert summary["batches"] == steps and min(summary["steps"]) >= steps / 2 and not summary["failures"]
-    assert not os.path.exists("saved-1") and "stays out" not in done.stderr and "refused" not in done.stderr
+    assert not os.path.exists("saved-1") and "refused" not in done.stderr
     torch.testing.assert_close(torch.load("weights.pt"), list(train()), rtol=1e-3, atol=1e-5)
 
 

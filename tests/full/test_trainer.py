@@ -500,10 +500,10 @@ def test_what_would_fail_later_is_refused_before_the_first_step(tmp_path):
 
     trainer, session = (
         make_trainer(tmp_path),
-        Session(Settings(policy="asp"), lambda *_: pytest.fail("the script has joined")),
+        Session(Settings(), lambda *_: pytest.fail("the script has joined")),
     )
     attach(trainer, session)
-    with pytest.raises(InvalidArgument, match="hyperparameter_search trains several models"):
+    with pytest.raises(InvalidArgument, match="hyperparameter_search.*one `paceline run` for each trial"):
         trainer.hyperparameter_search(n_trials=2)
     trainer.args.enable_jit_checkpoint = True
     with pytest.raises(InvalidArgument, match="enable_jit_checkpoint"):

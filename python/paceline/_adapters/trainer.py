@@ -9,7 +9,7 @@ import math
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, SupportsFloat
+from typing import Any, NoReturn, SupportsFloat
 
 import torch
 import transformers
@@ -20,7 +20,7 @@ from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
 from paceline import _compat, _patches
-from paceline._adapters import hub, trainer_search
+from paceline._adapters import hub
 from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.trainer_costs import find_costs
@@ -82,6 +82,13 @@ def attach(trainer: Trainer, session: Session, **options: Any) -> None:
     if not isinstance(training, _Training):
         training = _Training(trainer, session)
     training.options |= options
+
+
+def _refuse_search(*_: object, **__: object) -> NoReturn:
+    raise InvalidArgument(
+        "Paceline does not support Trainer.hyperparameter_search, because each worker would choose other trials",
+        "search with plain Python, or start one `paceline run` for each trial",
+    )
 
 
 class _OtherProcess:
@@ -317,9 +324,7 @@ class _Training:
             (handler, self.on_epoch_end),
             (handler, self._role.call_event),
         ]
-        _patches.TRAINER.wrap(
-            trainer, "hyperparameter_search", functools.partial(trainer_search.search, trainer, session)
-        )
+        _patches.TRAINER.replace(trainer, "hyperparameter_search", _refuse_search)
         _compat.wrap_requests(trainer, self._on_requests)
         for owner, method in overrides:
             _patches.TRAINER.replace(
@@ -382,10 +387,9 @@ class _Training:
         # Accelerate wraps PyTorch's loader.
         session, inner = self._session, getattr(loader, "base_dataloader", loader)
         self._loader = loader
-        accelerator = self._trainer.accelerator  # Each trial of a search has a new one.
+        accelerator = self._trainer.accelerator
         accelerator.belongs_to_trainer = True
         self._undo.callback(_patches.TRAINER.wrap(accelerator, "backward", self._loss.backward))
-        trainer_search.announce(_compat.trial_of(self._trainer), session)
         self._feeder = Feeder(session, inner if can_share(inner) else None, args.gradient_accumulation_steps)
         if self._feeder.is_shared:
             start_lazily(inner)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-import json
 import time
 
 from paceline._base import environment
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument, Unavailable
 
-_MAX_TEXT = 3500  # bytes. It shares a text of a message, which has 16384 at most.
+
 _ANSWER_TIMEOUT = 10.0  # seconds. A new coordinator answers within this time.
 _CHECKPOINT_TIMEOUT = 300.0  # seconds. A coordinator reads a large checkpoint within this time.
 # The first step waits only briefly for this worker, so a longer pause could make it miss that step.
@@ -31,15 +30,12 @@ class Batching:
         The batches of an epoch. It is 0 without a shared loader.
     origin
         What `origin.describe` has returned.
-    search
-        `Session.search` as JSON. It is None if that was too long to send.
     """
 
     batch_size: int = 0
     accumulation: int = 1
     length: int = 0
     origin: object = None
-    search: str | None = None
 
     def require_same_steps(self, own: Batching) -> None:
         """Refuses a script with other batches. It would derive another learning rate and schedule from them."""
@@ -58,15 +54,9 @@ class Batching:
         is_alike = (self.batch_size, self.accumulation) == (own.batch_size, own.accumulation)
         return is_alike and self.length != own.length and min(self.length, own.length) > 0
 
-    def to_json(self) -> dict[str, object]:
-        values = dataclasses.asdict(self)
-        if len(json.dumps(values)) > _MAX_TEXT:
-            values["search"] = None
-        return values
-
     @classmethod
     def from_json(cls, values: object) -> Batching | None:
-        """Returns None unless the values are those of `to_json`."""
+        """Returns None unless the values are the fields of a `Batching`."""
         if not isinstance(values, dict):
             return None
         for name in ("batch_size", "accumulation", "length"):

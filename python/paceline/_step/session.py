@@ -25,7 +25,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-import json
 import math
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -88,8 +87,6 @@ class Session:
         self.loss_report = LossReport(self)
         self.scheduler_watch = SchedulerWatch(self, self.loss_report)
         self.cleanup = contextlib.ExitStack()  # Undoes the changes to the script's objects before the next training.
-        # State of a search for hyperparameters. Other workers read it before they join a training.
-        self.search: dict[str, object] = {}
         self._membership = Membership(connect)
         self._update_guard = UpdateGuard(self)
         # Models of this script's finished trainings.
@@ -298,7 +295,6 @@ class Session:
         setup = self.setup
         if setup.has_lagging_counter and isinstance(setup.order, Order) and 0 < setup.own_steps < self.progress.step:
             self.cursor.pass_counted_epochs(setup.own_steps, setup.epoch_steps)
-        self.configure(search=json.dumps(self.search, default=str))
         self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
         self._update_guard.guard_optimizers()
         replica = self._make_replica()
@@ -612,10 +608,6 @@ class Session:
         for scheduler in [one for one in new if one not in old]:
             schedulers.append(scheduler)
             schedules.append(self._update_guard.guard_scheduler(scheduler))
-
-    def share_search(self, **values: object) -> None:
-        """Tells the workers that join the next training how a search for hyperparameters stands."""
-        self.search |= values
 
     @contextlib.contextmanager
     def expecting(self, has_decisions: Callable[[], bool]) -> Iterator[None]:

@@ -78,7 +78,6 @@ class Setup:
     editable_settings: SettingFacts | None = None
     # Whether the loop gets its epochs from `paceline.epochs`, so that its `origin` does not matter.
     uses_run_epochs: bool = False
-    search: str | None = None  # As in `Batching`.
     # Whether the script has gone on without a checkpoint that only the first machine has.
     lacks_checkpoint: bool = False
     division: Division = Division()  # Division of the run's batches.
@@ -242,7 +241,7 @@ class Setup:
             can_accumulate=self.can_cut,
             checked_batch=self.checked_batch,
             auditing=self._auditing(replica, [fact["name"] for fact in profile["facts"]]),
-            batching=batching.to_json() | {"training": self.phase.training},
+            batching=dataclasses.asdict(batching) | {"training": self.phase.training},
             phase=self.phase,
             epoch_steps=epoch_steps,
             last_step=last_step,
@@ -282,7 +281,7 @@ class Setup:
     def _batching(self) -> Batching:
         division = self.division
         length = self.own_batching.length
-        return Batching(division.batch_size, division.accumulation, length, self.origin, self.search)
+        return Batching(division.batch_size, division.accumulation, length, self.origin)
 
     def _capacity(self) -> int:
         """Returns how many positions of a step the script computes without further runs of its loop."""
