@@ -1,5 +1,4 @@
 // `paceline demo` trains one C++ model under the algorithms of both theses, and compares the runs.
-// With --pytorch, python/paceline/_demo/__main__.py replaces this process.
 
 #include <cstdio>
 #include <filesystem>
@@ -11,7 +10,6 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/demo_run.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/launch/python.h"
 #include "paceline/os/events.h"
 #include "paceline/page/page.h"
 #include "paceline/report/json_field.h"
@@ -203,15 +201,6 @@ Status run_demo(const DemoArgs& args) {
   return show_demo_results(*task, results, *folder / "report.html", args.json);
 }
 
-Error exec_pytorch_demo(const DemoArgs& args) {
-  const report::Json request{{"data", args.data},
-                             {"images", args.images.value_or(25'600)},
-                             {"epochs", args.epochs},
-                             {"step_floor_ms", args.step_floor_ms.value_or(100)},
-                             {"as_json", args.json}};
-  return launch::exec_module("paceline._demo", {report::json_line(request)});
-}
-
 }  // namespace
 
 int cmd_demo(const DemoArgs& args) {
@@ -220,7 +209,6 @@ int cmd_demo(const DemoArgs& args) {
                                  "give 1 or more", args.epochs == 0 ? "--epochs" : "--images"},
                                 args.json);
   }
-  if (args.pytorch) return launch::report_error(exec_pytorch_demo(args), args.json);
   os::Signals signals;  // A stop signal stays pending until the current run has ended.
   const Status ok = run_demo(args);
   if (const auto stops = signals.take(); !stops.empty()) {

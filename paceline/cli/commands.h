@@ -59,7 +59,6 @@ struct DoctorArgs {
   bool json = false;
 };
 struct DemoArgs {
-  bool pytorch = false;
   std::string data;  // A folder, or "generated".
   std::optional<std::uint32_t> images;
   std::uint32_t epochs = 1;

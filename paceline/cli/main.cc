@@ -411,13 +411,11 @@ int main(int argc, char** argv) {
        "Compares the policies and a gradient code on this machine. Four workers with emulated "
        "speeds train a small C++ model under BSP, ASP, SSP, DynamicSSP, ElasticBSP, and a low-rank "
        "code with faults. It takes less than a minute.",
-       {{"--pytorch", "Trains a PyTorch script instead, in about two minutes", &demo.pytorch},
-        {"--data DIR", "Folder of Fashion-MNIST, or `generated` (Debian's package if installed)",
+       {{"--data DIR", "Folder of Fashion-MNIST, or `generated` (Debian's package if installed)",
          &demo.data},
-        {"--images N", "Number of training images (12800; with --pytorch 25600)", &demo.images},
+        {"--images N", "Number of training images (12800)", &demo.images},
         {"--epochs N", "Trains N times as long (1)", &demo.epochs},
-        {"--step-floor-ms T", "Minimum time of a batch on a fast worker (20; with --pytorch 100)",
-         &demo.step_floor_ms},
+        {"--step-floor-ms T", "Minimum time of a batch on a fast worker (20)", &demo.step_floor_ms},
         json_option(demo.json)},
        [&] { return cmd_demo(demo); },
        Group::Train},
