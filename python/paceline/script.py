@@ -622,8 +622,7 @@ def steps() -> int:
     """
     if not in_run():
         return _steps_alone()
-    if (session := current()).has_joined:
-        session.counters.on_steps()
+    session = current()
     step = session.step
     if session.settings.code and step and step.window.assignment and not step.has_updated:
         # The worker's first partition has counted the step already. A loss may depend on this number, so all

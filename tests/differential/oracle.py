@@ -20,7 +20,7 @@ _PROCESS_ENTRIES = re.compile(
     r"_runtime$|_per_second$|scheduler_progress$|optim_progress/optimizer/(zero_grad|step/current)$"
 )
 _DOUBTS_OF_LATENESS = {"local_steps", "lost_change", "incomplete_step"}
-_DOUBTS_OF_A_COUNT = {"own_count", "skipped_steps", "loop_iterations"}
+_DOUBTS_OF_A_COUNT = {"own_count"}
 _DOUBTS_OF_AN_EDIT = {"resume_new_code": {"unchecked_edit"}, "resume_new_rate": {"unchecked_edit", "edit"}}
 
 
@@ -48,7 +48,10 @@ def shortfalls(case, shared):
     if len(steps) < _MIN_SHARED_STEPS:
         found.append(f"the workers have shared only {len(steps)} steps")
     if case.day == "calm":
-        if shared.summary["verdict"] not in ("same", "similar"):
+        # Even on a calm day, a worker may skip iterations: it starts late, or runs only its own micro-batches.
+        expected = _DOUBTS_OF_A_COUNT if case.may_count else set()
+        unchecked = {reason["kind"] for reason in shared.summary["unchecked"]}
+        if shared.summary["verdict"] in (None, "different") or unchecked - expected:
             found.append("a healthy script has got a doubt on a calm day")
         if max(steps, default=0) <= shared.updates[-1]["step"] - EPOCH_STEPS:
             found.append("the workers have stopped sharing on a calm day")

@@ -181,13 +181,13 @@ def test_a_calibration_changes_nothing_and_gives_the_time_of_each_window(monkeyp
     for weights in run.train(lambda session: train(session, loss), 2):
         torch.testing.assert_close(weights, train(None))
     assert run.calibrated == pytest.approx([2e9, 4e9, 2e9])
-    assert (Effect.UNCHECKED, "skipped_steps") not in run.findings
+    assert (Effect.UNCHECKED, "own_count") not in run.findings
 
 
 def test_a_second_calibration_does_not_stand_for_missed_steps():
     run = FakeRun(lambda step: [16] if step < 6 else [10, 6], calibrations=2)
     run.train(train, 2)
-    assert (Effect.UNCHECKED, "skipped_steps") in run.findings
+    assert (Effect.UNCHECKED, "own_count") in run.findings
 
 
 def test_a_calibration_that_moves_an_average_needs_a_restore(monkeypatch):

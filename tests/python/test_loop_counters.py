@@ -20,7 +20,6 @@ from torch.utils.data import DataLoader, IterableDataset
 import paceline
 
 OWN_COUNT = Effect.UNCHECKED, "own_count"
-SKIPPED = Effect.UNCHECKED, "skipped_steps"
 WHOLE = Effect.MULTIPLE, "sliced_loss"
 
 
@@ -80,9 +79,6 @@ class Script:
                     group["weight_decay"] = 0.01 * (
                         count if has("by_count") else epoch if has("by_epoch") else paceline.steps()
                     )
-                if has("logs_first"):
-                    str(paceline.steps())
-                    group["weight_decay"] = 0.01 * count
                 if has("clears") and index % 3 == 1:
                     optimizer.zero_grad()
                 errors = (model(batch) - batch[:, :1].sin()).square()
@@ -118,9 +114,6 @@ class Script:
                         )
                 if has("decays"):
                     model[2].bias.data *= 0.9
-                str(paceline.steps())  # Logging must not hide a counter.
-                if has("ends_by_count") and count >= 12:
-                    break
         if session and not session.settings.code:
             session.finish()
         return model.state_dict(), average.state_dict(), shadow if has("shadow") else {}
@@ -141,7 +134,7 @@ def test_workers_share_the_micro_batches_of_a_loop_that_asks(habits):
     run = FakeRun(lambda step: [6, 2] if step < 9 else parts, aborts={2: 0, 6: 0}, replays={4: 1})
     run.rule = run.rule._replace(multiple=2 if habits == "tokens" else 1)
     assert_as_alone(run.train(script, 3), script)
-    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE, SKIPPED} == {OWN_COUNT}
+    assert run.repeated == {2, 6} and set(run.findings) - {WHOLE} == {OWN_COUNT}
     assert (WHOLE in run.findings) == (habits == "tokens")
 
 
@@ -211,17 +204,19 @@ def test_a_worker_that_contributes_after_other_iterations_leaves_the_result_unch
     runs["idle"] = FakeRun(lambda step: [8] if step < 3 else [8, 0])
     for event, run in runs.items():
         run.train(Script(habits), 2)
-        assert (OWN_COUNT in run.findings) == (event == "repeat" and not habits) and not kinds(run, Effect.WAITS), (
-            event
-        )
-        expected = {"repeat": "made extra iterations once", "join": "skipped steps 1 to 3"}
-        assert run.findings.get(SKIPPED) == (None if habits else expected.get(event))
+        assert (OWN_COUNT in run.findings) == (event in ("repeat", "join") and not habits), event
+        assert not kinds(run, Effect.WAITS), event
 
 
-@pytest.mark.parametrize("habit", ["by_count", "ends_by_count"])
-def test_a_run_waits_if_a_count_shows(habit):
-    (run := EVENTS["nothing"]()).train(Script(habit), 2)
-    assert kinds(run, Effect.WAITS) == {"own_count"}
+def test_a_loop_that_counts_is_right_or_unchecked():
+    script = Script("by_count")
+    for event, make_run in EVENTS.items():
+        run = make_run()
+        results = run.train(script, 2)
+        assert (OWN_COUNT in run.findings) == (event != "nothing"), event
+        if event == "nothing":
+            assert_as_alone(results, script)
+            assert not run.findings
 
 
 @pytest.mark.repetitive
@@ -296,11 +291,10 @@ def test_an_audit_that_outlasts_the_first_steps_does_not_end_the_loop_unseen(mon
 
     monkeypatch.setattr(accelerator, "current", lambda: api._script.session)
     run = FakeRun(lambda step: [4, 4] if step else [8], background_audit=True)
-    assert run.train(script, 2) == [6, 8] and SKIPPED in run.findings and (Effect.WAITS, "own_count") in run.findings
-    assert (OWN_COUNT in run.findings) != is_patched, "Accelerate's own accumulation raises no doubt"
+    assert run.train(script, 2) == [6, 8] and "--exact" in run.findings[OWN_COUNT]
 
 
-@pytest.mark.parametrize(("habit", "kind"), [("logs_first", "own_schedule"), ("decays", "own_update")])
+@pytest.mark.parametrize(("habit", "kind"), [("by_count", "own_schedule"), ("decays", "own_update")])
 def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
     for event, expected in ("nothing", set()), ("repeat", {kind}):
         run = EVENTS[event]()

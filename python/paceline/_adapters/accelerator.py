@@ -187,7 +187,6 @@ def patch_accumulation(kind: type[Accelerator], has_micro_batches: bool) -> None
         with original(accelerator, *models):
             if step and has_micro_batches:
                 current().follow_windows()
-                current().counters.on_framework_window()
                 accelerator.sync_gradients = step.ends_window
             yield
         # The script should count a dry run, in place of a step that this worker misses meanwhile. It should also count

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import warnings
 from collections.abc import Callable
 from typing import Any, Protocol, cast
@@ -35,7 +34,7 @@ class Schedule:
     """Wraps the `step` of a scheduler, which stays the same object.
 
     `is_held` says when the script's call must do nothing, and `is_in_step` whether the script is inside its loop over
-    batches. The script's calls run inside `around`, which learns the arguments of a call.
+    batches. `before_step` gets the arguments before each call of the script.
     """
 
     def __init__(
@@ -43,11 +42,11 @@ class Schedule:
         scheduler: Scheduler,
         is_held: Callable[[], bool],
         is_in_step: Callable[[], bool],
-        around: Callable[[list[object]], contextlib.AbstractContextManager[object]] = contextlib.nullcontext,
+        before_step: Callable[[list[object]], None] = lambda _: None,
     ) -> None:
         self.scheduler = scheduler
         self._step = type(scheduler).step
-        self._is_held, self._is_in_step, self._around = is_held, is_in_step, around
+        self._is_held, self._is_in_step, self._before_step = is_held, is_in_step, before_step
         self._calls = 0
         self._updates = 0  # This worker's optimizer steps since the last call.
         self._missed = 0  # Steps of other workers that the scheduler has not made.
@@ -204,9 +203,9 @@ class Schedule:
             self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"
         self._updates = 0
         self._calls += 1
-        with self._around([*args, *kwargs.values()]):
-            result = self._step(self.scheduler, *args, **kwargs)
-            self.skip_steps(0)
+        self._before_step([*args, *kwargs.values()])
+        result = self._step(self.scheduler, *args, **kwargs)
+        self.skip_steps(0)
         return result
 
     def _repeat(self, count: int) -> None:

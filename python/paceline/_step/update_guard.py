@@ -9,7 +9,6 @@ there.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import weakref
 from collections.abc import Callable
@@ -62,11 +61,11 @@ class UpdateGuard:
     def guard_scheduler(self, scheduler: Scheduler) -> Schedule:
         session = self._session
 
-        def around(arguments: list[object]) -> contextlib.AbstractContextManager[None]:
+        def before_step(arguments: list[object]) -> None:
             session.scheduler_watch.on_step(scheduler, arguments)
-            return session.counters.scheduling(bool(arguments))
+            session.counters.on_scheduler()
 
-        return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), around)
+        return Schedule(scheduler, self._holds_schedulers, lambda: bool(session.step), before_step)
 
     def guard_scaler(self, scaler: torch.amp.GradScaler) -> None:
         """Wraps `scaler.update`.

@@ -1,20 +1,18 @@
 """Notices when a worker's loop runs more or fewer iterations than the script would run alone.
 
 For example, a script sets its learning rate from its own `step += 1`. If the run repeats a step, that counter is one
-too high from then on. Paceline cannot see the variable, so it watches for the causes (`Shift`) and for signs that the
-script depends on them:
+too high from then on. Paceline cannot see the variable, and does not guess whether it exists. Each `Shift` makes the
+result unchecked, unless the script has declared `depends_on_iteration_count=False`.
 
 - `shifts.py` records the shifts.
 - `dependencies.py` finds parts of the script that a shift does change, such as averaged weights.
 - `private_state.py` finds state that a shift may change, such as that of an optimizer's wrapper.
-- This file passes the events on to these three, and looks for signs of a counter.
+- This file passes the events on to these three, and reports the findings.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
-from collections.abc import Iterator
 
 import torch
 
@@ -26,14 +24,9 @@ from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.watchers.dependencies import Dependencies
 from paceline._step.watchers.private_state import PrivateState
-from paceline._step.watchers.shifts import Deviation, Shift, Shifts
+from paceline._step.watchers.shifts import Shift, Shifts
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Kind
-
-_LIMIT_OF_MICRO_BATCHES = (
-    "the script has left its loop early. A limit of steps holds as alone. A limit of micro-batches needs --exact, "
-    "because each worker counts only its own, as under DDP"
-)
 
 
 def _fix() -> str:
@@ -48,9 +41,9 @@ class CounterWatch(Watcher):
     """Reports how shifts affect the run's verdict.
 
     - If a worker trains after a shift, the result is unchecked, unless the script has declared
-      `depends_on_iteration_count=False`. A later audit can clear the worker, unless it is the main worker (see
-      `skipped_steps.h`).
-    - If the script seems to keep a counter, or has a `Dependency`, the run waits for late workers to avoid shifts.
+      `depends_on_iteration_count=False`.
+    - If the script has a `Dependency`, the run waits for late workers to avoid shifts. Under `--exact`, it also waits
+      for each script without that declaration.
     - If a script has a `Dependency` and one of its shifts happens anyway, the result differs.
     - If a script has `PrivateState` and a shift happens, the result is unchecked.
     - If a script leaves its loop in an aborted step, the result differs.
@@ -65,54 +58,37 @@ class CounterWatch(Watcher):
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
-        self._shifts: Shifts = Shifts(
-            setup, cursor, replica.progress.step, earlier._shifts.deviation if earlier else Deviation()
-        )
+        self._shifts: Shifts = Shifts(setup, cursor, replica.progress.step, earlier._shifts if earlier else None)
         self._dependencies = Dependencies(setup, replica, cursor)
         self._private = PrivateState(setup, replica)
         self._step: Step | None = None
-        self._settings: list[object] = []  # Last result of `_read_settings`.
-        self._knows_steps = False  # Whether the script has called `steps` in this window.
-        if setup.settings.exact:
-            self._require_waiting("it has --exact, and the loop may keep a count of its own")
+        if setup.settings.exact and self._may_count:
+            text = "the run waits for late workers, because it has --exact, and the loop may keep a count of its own"
+            self._report(Effect.WAITS, "own_count", f"{text}. {_fix()}")
 
     # ---- the script ----
-
-    def on_steps(self) -> None:
-        self._check_settings()
-        self._knows_steps = True
 
     def on_should_step(self) -> None:
         self._dependencies.on_should_step()
 
-    def on_framework_window(self) -> None:
-        self._shifts.framework_accumulates = True
-
-    @contextlib.contextmanager
-    def scheduling(self, has_arguments: bool) -> Iterator[None]:
-        """A scheduler steps in the block. It follows the run's steps, unless the script gives it a position."""
-        self._check_settings()
+    def on_scheduler(self) -> None:
         if self._step:
             self._dependencies.on_scheduler(self._step)
-        yield
-        if not has_arguments:
-            self._settings = self._read_settings()
 
     # ---- the session ----
 
     def begin_window(self, step: Step) -> None:
-        self._step, self._settings, self._knows_steps = step, self._read_settings(), False
+        self._step = step
         self._dependencies.begin_window()
         self._private.begin_window(self._dependencies.weights)
 
     def before_update(self, step: Step) -> None:
-        self._check_settings()
+        self._dependencies.before_update()
         self._private.compare_weights()
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
-        self._dependencies.after_update(step, self._settings)
+        self._dependencies.after_update(step)
         self._private.after_update(step.window)
-        self._settings = self._read_settings()
 
     def end_iteration(self, step: Step) -> None:
         self._dependencies.end_iteration(step)
@@ -120,7 +96,6 @@ class CounterWatch(Watcher):
     def end_window(self, step: Step) -> None:
         """The finding must reach the run before the step does, because the run may end with it."""
         window = step.window
-        self._check_settings()
         self._private.compare_weights()
         if window.is_dry_run:
             if self._setup.has_own_loop:
@@ -143,7 +118,7 @@ class CounterWatch(Watcher):
     def end_loop(self, left: Step | None = None) -> None:
         """`left` is the step in which the script has left its loop early. That decision holds for all workers."""
         if left and left.window.counts:
-            self._leave_step(left)
+            self._note_contribution()
         if not self._shifts.dry_runs and not left:
             self._note_position(self._replica.progress.step)
         self._step = None
@@ -171,15 +146,6 @@ class CounterWatch(Watcher):
 
     # ---- private ----
 
-    def _leave_step(self, left: Step) -> None:
-        self._note_contribution()
-        if left.has_updated:  # An exception leaves a loop too.
-            self._require_waiting("the script leaves its loop early, perhaps by its own counter")
-            if self._may_count and self._shifts.framework_accumulates and Shift.MICRO_BATCHES in self._shifts.seen:
-                self._report(Effect.NOTE, "loop_iterations", _LIMIT_OF_MICRO_BATCHES)
-        elif left.has_trained and not left.ends_window:
-            self._report_counted_micro_batches()
-
     def _leave_dummy_window(self) -> None:
         """The script has been idle for an epoch, and now leaves its loop.
 
@@ -195,57 +161,18 @@ class CounterWatch(Watcher):
             self._report(Effect.UNCHECKED, "late_stop", text)
 
     def _note_contribution(self) -> None:
-        if not self._may_count:
+        shift = self._shifts.first
+        if not (shift and self._may_count):
             return
-        has_divided_window = Shift.MICRO_BATCHES in self._shifts.seen
-        if has_divided_window and self._shifts.framework_accumulates:
-            self._report(Effect.DIFFERENCE, "loop_iterations", f"{Shift.MICRO_BATCHES.value}, as under DDP")
-        deviation = self._shifts.deviation
-        if first := deviation.first:
-            has_only_resumed = not (deviation.skipped or deviation.extra)
-            no_audit_can_clear = first is Shift.MICRO_BATCHES or deviation.keeps_growing or has_only_resumed
-            if self._setup.settings.is_main_now or no_audit_can_clear:
-                self._report_shifted_count(first)
-            else:
-                self._report(Effect.UNCHECKED, "skipped_steps", str(deviation))
-
-    def _report_shifted_count(self, shift: Shift) -> None:
-        self._report(
-            Effect.UNCHECKED,
-            "own_count",
-            f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}",
-        )
-
-    def _report_counted_micro_batches(self) -> None:
-        """The script seems to count its micro-batches, also if a framework accumulates them."""
-        if self._may_count and Shift.MICRO_BATCHES in self._shifts.seen:
-            self._report_shifted_count(Shift.MICRO_BATCHES)
-
-    def _require_waiting(self, reason: str) -> None:
-        if self._may_count:
-            self._report(Effect.WAITS, "own_count", f"the run waits for late workers, because {reason}. {_fix()}")
+        text = f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}"
+        if shift is Shift.MICRO_BATCHES:
+            text += ". With --exact, each worker runs all iterations"
+        self._report(Effect.UNCHECKED, "own_count", text)
 
     def _note_position(self, step: int) -> None:
         was_idle = self._shifts.move_to(step)
         if was_idle and self._setup.has_own_loop and self._setup.settings.is_main_now:
             self._note_contribution()  # Its count decides what the script saves, and when it stops.
-
-    def _read_settings(self) -> list[object]:
-        values: list[object] = []
-        for optimizer in self._replica.optimizers:
-            for group in optimizer.param_groups:
-                values += *group.values(), *group.get("betas", ()), float(group.get("lr") or 0)
-        return [value for value in values if isinstance(value, (int, float))]
-
-    def _check_settings(self) -> None:
-        """Looks at what the script has changed since the last call.
-
-        A change in an epoch's first step belongs to the epoch.
-        """
-        before, self._settings = self._settings, self._read_settings()
-        if self._step and self._step.window.index > 0 and not self._knows_steps and before != self._settings:
-            self._require_waiting("the script seems to set its optimizer by its own counter")
-            self._report_counted_micro_batches()
 
     def _check_private_state(self, cause: Shift) -> None:
         for kind, text in self._private.signs(cause):

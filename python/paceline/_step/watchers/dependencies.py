@@ -61,6 +61,7 @@ class Dependencies:
         self._asked = _Asked.NEVER
         # `Cursor.restores` when a dry run last moved an average. Only a restore undoes that.
         self._averaged_at: int | None = None
+        self._settings: list[object] = []  # The optimizers' settings before the last update.
         self._aborted: tuple[int, list[object]] | None = None  # The last aborted step, and the settings of its update.
 
     def begin_window(self) -> None:
@@ -75,15 +76,22 @@ class Dependencies:
         if not step.ends_window:
             self._found.add(_SCHEDULER)
 
-    def after_update(self, step: Step, settings: list[object]) -> None:
+    def before_update(self) -> None:
+        values: list[object] = []
+        for optimizer in self._replica.optimizers:
+            for group in optimizer.param_groups:
+                values += *group.values(), *group.get("betas", ()), float(group.get("lr") or 0)
+        self._settings = [value for value in values if isinstance(value, (int, float))]
+
+    def after_update(self, step: Step) -> None:
         """Two attempts at a step must have the same settings.
 
         Some optimizers keep their state among their settings.
         """
         if step.is_aborted:
-            self._aborted = step.window.step, settings
+            self._aborted = step.window.step, self._settings
         elif step.counts and self._aborted:
-            if self._aborted[0] == step.window.step and self._aborted[1] != settings:
+            if self._aborted[0] == step.window.step and self._aborted[1] != self._settings:
                 self._found.add(_SETTINGS)
             self._aborted = None
 

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import enum
 
 from paceline._base.backend import Mode
@@ -13,8 +12,6 @@ from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
 from paceline._step.window import Kind, Window
-
-_NAMED_RANGES = 5
 
 
 class Shift(enum.Enum):
@@ -26,48 +23,13 @@ class Shift(enum.Enum):
     MICRO_BATCHES = "each worker has run only its own micro-batches"
 
 
-@dataclasses.dataclass
-class Deviation:
-    """Describes how a loop's iterations have differed from those of the script alone.
-
-    It outlasts a training, as a count may.
-    """
-
-    first: Shift | None = None
-    # The newest ranges of steps, without those before a resume.
-    skipped: list[range] = dataclasses.field(default_factory=list)
-    skipped_before: int = 0  # Steps of older ranges.
-    extra: int = 0  # Number of times that the loop has had repeated or additional windows.
-    # Whether the worker trains in additional iterations, as under a code. No audit comes after all of them.
-    keeps_growing: bool = False
-
-    def skip(self, steps: range) -> None:
-        if self.skipped and self.skipped[-1].stop == steps.start:
-            steps = range(self.skipped.pop().start, steps.stop)
-        self.skipped.append(steps)
-        if len(self.skipped) > _NAMED_RANGES:
-            self.skipped_before += len(self.skipped.pop(0))
-
-    def __str__(self) -> str:
-        """Completes the words "worker 1 has". People count steps from 1."""
-        names = [
-            f"steps {one.start + 1} to {one.stop}" if len(one) > 1 else f"step {one.stop}" for one in self.skipped
-        ]
-        if self.skipped_before:
-            names.append(f"{self.skipped_before} earlier ones")
-        texts = [f"skipped {', '.join(names)}"] if names else []
-        if self.extra:
-            texts.append(f"made extra iterations {'once' if self.extra == 1 else f'{self.extra} times'}")
-        return " and ".join(texts)
-
-
 class Shifts:
     """Compares the windows of one training with its steps."""
 
-    def __init__(self, setup: Setup, cursor: Cursor, first_step: int, deviation: Deviation) -> None:
+    def __init__(self, setup: Setup, cursor: Cursor, first_step: int, earlier: Shifts | None) -> None:
         self.seen: set[Shift] = set()
-        self.deviation = deviation
-        self.framework_accumulates = False  # Whether a framework counts the micro-batches in place of the script.
+        # The script's first shift. It outlasts a training, as a count may.
+        self.first: Shift | None = earlier.first if earlier else None
         # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
         self.dry_runs = 0
         self.has_made_dry_run = False
@@ -75,13 +37,14 @@ class Shifts:
         self._next_step = first_step
         self._last_mode: Mode | None = None
         self._calibrations = 0
+        self._has_only_resumed = setup.settings.is_resumed  # Whether a resume is the only cause of skipped steps.
 
     def first_of(self, *shifts: Shift) -> Shift | None:
         """Returns the first argument that has happened."""
         return next((shift for shift in shifts if shift in self.seen), None)
 
     def text(self, shift: Shift) -> str:
-        is_resume = shift is Shift.SKIP and self._setup.settings.is_resumed and not self.deviation.skipped
+        is_resume = shift is Shift.SKIP and self._has_only_resumed
         return "the script has started again for the resume" if is_resume else shift.value
 
     def count_dry_run(self, window: Window) -> None:
@@ -114,9 +77,8 @@ class Shifts:
             self._add(Shift.EXTRA if dry_runs else Shift.REPEAT)
             return False
         self._add(Shift.SKIP)
-        is_resume = self._setup.settings.is_resumed and self._last_mode is None and self._cursor.restores <= 1
-        if not is_resume:
-            self.deviation.skip(range(expected, step))
+        if self._last_mode is not None or self._cursor.restores > 1:
+            self._has_only_resumed = False
         return self._last_mode not in (None, "pushed")
 
     def count_window(self, window: Window) -> None:
@@ -125,14 +87,9 @@ class Shifts:
         if window.assignment:
             self._last_mode = window.assignment.mode
         if not window.counts:
-            shift = Shift.EXTRA
+            self._add(Shift.EXTRA)
         elif setup.order and len(window.iterations) != window.accumulation(setup):
-            shift = Shift.EXTRA if setup.division.keeps_iterations else Shift.MICRO_BATCHES
-        else:
-            return
-        self._add(shift)
-        if window.trains and shift is Shift.EXTRA:
-            self.deviation.keeps_growing = True
+            self._add(Shift.EXTRA if setup.division.keeps_iterations else Shift.MICRO_BATCHES)
 
     def count_outcome(self, step: Step) -> None:
         if step.is_aborted:
@@ -142,7 +99,4 @@ class Shifts:
 
     def _add(self, shift: Shift) -> None:
         self.seen.add(shift)
-        if shift in (Shift.REPEAT, Shift.EXTRA):
-            self.deviation.extra += 1
-        if not (shift is Shift.MICRO_BATCHES and self.framework_accumulates):
-            self.deviation.first = self.deviation.first or shift
+        self.first = self.first or shift
