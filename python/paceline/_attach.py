@@ -146,7 +146,7 @@ def to_fabric(module: ModuleType) -> None:
 
 
 def to_accelerate(module: ModuleType) -> None:
-    from paceline import _compat
+    from paceline import _compat_huggingface
     from paceline._adapters import accelerator
     from paceline._adapters.trainings import Trainings
 
@@ -158,7 +158,7 @@ def to_accelerate(module: ModuleType) -> None:
     def collect(original: Callable[..., object], owner: Accelerator, *args: object, **kwargs: object) -> object:
         result = original(owner, *args, **kwargs)
         if not hasattr(owner, "belongs_to_trainer"):
-            trainings = Trainings(lambda: [*_compat.models_and_loaders_of(owner), owner.scaler], prepare)
+            trainings = Trainings(lambda: [*_compat_huggingface.models_and_loaders_of(owner), owner.scaler], prepare)
             vars(owner).setdefault("paceline_trainings", trainings).add(
                 result if isinstance(result, tuple) else (result,)
             )

@@ -16,7 +16,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from paceline import _compat, _patches
+from paceline import _compat_lightning, _patches
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.lightning_callbacks import Callbacks, refuse_unsupported
 from paceline._base import environment, saved_folders, saving, versions
@@ -107,7 +107,7 @@ class Strategy(SingleDeviceStrategy):  # type: ignore[misc, unused-ignore]
         if environment.settings:
             self._data_lock.enter_context(saving.preparing_data())
         if self._takes_part() and self.lightning_module and self.lightning_module.trainer.state.fn == "fit":
-            _compat.allow_missing_checkpoint(self.lightning_module.trainer, current().skips_checkpoint)
+            _compat_lightning.allow_missing_checkpoint(self.lightning_module.trainer, current().skips_checkpoint)
 
     def barrier(self, *args: object, **kwargs: object) -> None:
         self._data_lock.close()
@@ -237,7 +237,7 @@ class _Fit:
             )
         self._trainer, self._session = trainer, session
         self._is_automatic = module.automatic_optimization
-        self._loop = _compat.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
+        self._loop = _compat_lightning.LightningLoop(trainer, self._begin_epoch, self._run_epoch)
         self._iteration: tuple[Work, int, Step] | None = None
         self._validated: set[str] = set()  # Names of the metrics that a validation has logged.
         self._named: set[str] = set()  # Names that `name_partial_metrics` has printed.
@@ -280,7 +280,7 @@ class _Fit:
         session.configure(callbacks=lambda: trainer.callbacks, hook_owner=module)  # type: ignore[attr-defined, unused-ignore]
         self.callbacks = Callbacks(trainer, session, self.feeder.decisions, self._loop.start_epoch, self._muted)
         self._has_only_lightnings_averages = {type(average) for average in session.components.averages} == {
-            _compat.LightningAverage
+            _compat_lightning.LightningAverage
         }
         if is_shared:
             self.feeder.sync_at(self._sync_steps)

@@ -9,7 +9,7 @@ import pathlib
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from paceline import _compat, _patches
+from paceline import _compat_huggingface, _patches
 from paceline._adapters import saved_steps
 from paceline._base import saved_folders, saving
 from paceline._data.order import length_of
@@ -137,7 +137,11 @@ def load_state(
     has.
     """
     folder = pathlib.Path(input_dir or pathlib.Path(accelerator.project_dir or "", "checkpoints")).expanduser()
-    if not folder.exists() and not _compat.has_custom_objects(accelerator) and current().skips_checkpoint():
+    if (
+        not folder.exists()
+        and not _compat_huggingface.has_custom_objects(accelerator)
+        and current().skips_checkpoint()
+    ):
         return None
     chosen: list[str] = []  # Without `input_dir`, Accelerate chooses the folder.
     with accelerator.register_load_state_pre_hook(lambda _, path: chosen.append(path)):
@@ -195,4 +199,4 @@ def patch_accumulation(kind: type[Accelerator], has_micro_batches: bool) -> None
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))
-    _compat.refresh_scaled_steps(current().components.wrappers.values())
+    _compat_huggingface.refresh_scaled_steps(current().components.wrappers.values())

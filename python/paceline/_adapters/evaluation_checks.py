@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from transformers import Trainer
 
-from paceline import _compat
+from paceline import _compat, _compat_huggingface
 from paceline._base import transfers
 from paceline._data.generators import Generators, global_states
 from paceline._state import state
@@ -36,7 +36,7 @@ def has_standard_evaluation(trainer: Trainer) -> bool:
         return False
     if trainer.compute_loss_func or getattr(trainer.args, "predict_with_generate", False):
         return False
-    return not _compat.has_old_trl_metrics(trainer)
+    return not _compat_huggingface.has_old_trl_metrics(trainer)
 
 
 def _overrides_evaluation(trainer: Trainer) -> bool:

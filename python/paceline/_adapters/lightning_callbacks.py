@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from paceline import _compat, _patches
+from paceline import _compat, _compat_lightning, _patches
 from paceline._adapters.decisions import Decider, Decisions
 from paceline._base import advice
 from paceline._base.backend import Effect
@@ -178,7 +178,7 @@ class Callbacks:
         for number, callback in enumerate(trainer.callbacks):
             is_swa = _is(callback, "StochasticWeightAveraging")  # Its state is its average and its scheduler.
             if is_swa or _is(callback, "WeightAveraging"):
-                session.add_average(_compat.LightningAverage(callback))
+                session.add_average(_compat_lightning.LightningAverage(callback))
             if _has_state(callback) and not is_swa and callback not in self._timers:
                 name = type(callback).__name__
                 if _is(callback, "ModelCheckpoint"):
@@ -245,7 +245,7 @@ class Callbacks:
         counters = [
             average.counters()
             for average in replica.registered_averages
-            if isinstance(average, _compat.LightningAverage)
+            if isinstance(average, _compat_lightning.LightningAverage)
         ]
         return state.checksum(
             [groups, counters, replica.model.sample(), [own.trained_entries() for own in self._states.values()]]

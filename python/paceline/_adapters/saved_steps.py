@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from torch.optim import Optimizer
 
-from paceline import _compat
+from paceline import _compat_huggingface
 from paceline._base.process import logger
 from paceline._step.session import Session
 
@@ -61,7 +61,7 @@ def resume(folder: pathlib.Path, accelerator: Accelerator, session: Session) -> 
         counts = json.loads((folder / _FILE).read_text())
         steps, loop_steps = int(counts["steps"]), int(counts.get("loop_steps", counts["steps"]))
     except (OSError, ValueError, LookupError, TypeError):
-        steps = steps_in(*_compat.optimizers_and_schedulers_of(accelerator))
+        steps = steps_in(*_compat_huggingface.optimizers_and_schedulers_of(accelerator))
         if not steps:
             logger.warning(
                 "paceline: %s does not say how many steps it has, so paceline.steps() counts from 0", folder
@@ -104,7 +104,7 @@ def prepared_alone() -> tuple[list[Optimizer], list[object]]:
     if accelerate and accelerate.state.is_initialized() and not _accelerators:
         _find_accelerators(accelerate.Accelerator)
     for accelerator in _accelerators:
-        optimizers, schedulers = _compat.optimizers_and_schedulers_of(accelerator)
+        optimizers, schedulers = _compat_huggingface.optimizers_and_schedulers_of(accelerator)
         if optimizers:
             return optimizers, schedulers
     return [], []

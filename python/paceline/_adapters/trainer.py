@@ -1,4 +1,7 @@
-"""Makes Hugging Face's `Trainer` a worker of a run."""
+"""Makes Hugging Face's `Trainer` a worker of a run.
+
+This file controls the loop. The `trainer_*.py` files beside it handle the loss, the callbacks and the evaluation.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,8 @@ import functools
 import math
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NoReturn, SupportsFloat
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NoReturn
 
 import torch
 import transformers
@@ -19,28 +22,25 @@ from transformers import Trainer, TrainerControl, TrainerState, TrainingArgument
 from transformers.trainer_callback import ExportableState
 from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 
-from paceline import _compat, _patches
+from paceline import _compat_huggingface, _patches
 from paceline._adapters import hub
-from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
 from paceline._adapters.trainer_costs import find_costs
 from paceline._adapters.trainer_counters import Counters
+from paceline._adapters.trainer_deciders import BestModel, CallbackState
 from paceline._adapters.trainer_evaluation import SharedEvaluation
 from paceline._adapters.trainer_events import ARGUMENTS, Events
-from paceline._adapters.trainer_role import Role
-from paceline._base import refusals, transfers, versions
+from paceline._adapters.trainer_loss import Loss
+from paceline._adapters.trainer_role import OtherProcess, Role
+from paceline._base import refusals, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
-from paceline._base.environment import Settings
 from paceline._data.order import Order, can_share, length_of
 from paceline._state.replica import Progress
-from paceline._step import telemetry
 from paceline._step.session import Session
 from paceline._step.watchers.audit import keeping_counters
-from paceline._step.watchers.losses import traced
 from paceline.errors import InvalidArgument
 
 _Event = Callable[[TrainingArguments, TrainerState, TrainerControl], TrainerControl]
-_TIMINGS = ("_runtime", "_per_second", "_time")  # Suffixes of evaluation metrics that say nothing about the model.
 
 
 class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc, unused-ignore]
@@ -91,204 +91,6 @@ def _refuse_search(*_: object, **__: object) -> NoReturn:
     )
 
 
-class _OtherProcess:
-    """Tells the `Trainer` that it is not the main process.
-
-    Then it starts no trackers, shows no progress bar and writes no files.
-
-    It writes files once this worker has become the main one. `Role` then tells the callbacks.
-    """
-
-    def __init__(self, state: object, settings: Settings) -> None:
-        self._state, self._settings = state, settings
-
-    @property
-    def process_index(self) -> int:
-        return 0 if self._settings.is_main_now else max(1, self._settings.rank)
-
-    @property
-    def local_process_index(self) -> int:
-        return 0 if self._settings.is_first_remote else self.process_index
-
-    def __getattr__(self, name: str) -> object:
-        if name.startswith("_"):  # copy and pickle ask before `_state` exists.
-            raise AttributeError(name)
-        return getattr(self._state, name)
-
-
-@dataclasses.dataclass
-class _Mean:
-    total: float = 0.0
-    count: int = 0
-
-
-class _Loss:
-    """Scales the losses of a worker's micro-batches, and keeps the mean loss of this worker's steps."""
-
-    def __init__(self, trainer: Trainer, session: Session) -> None:
-        self._trainer, self._session = trainer, session
-        self.reset()
-
-    def reset(self) -> None:
-        self.means = {"loss": _Mean(), "train_loss": _Mean()}
-        self._kept: dict[str, int] = {}  # Lengths of TRL's lists of metrics before the open window.
-        self._factor = 1.0
-        self._own: float | torch.Tensor = 0.0  # This worker's loss in the open step, on the device.
-        # `_own` while it is copied to the CPU. After the exchange, the mean of all workers.
-        self._sum: SupportsFloat = 0.0
-        self._learning_rate: object = None  # In the open step.
-        self._is_shared = False  # Whether the loss is sent with the gradient of the open iteration.
-        self._count: torch.Tensor | None = None  # Count of tokens that the open iteration's loss has got.
-        self._shares = 0.0
-
-    def train(
-        self,
-        work: Work,
-        number: int,
-        items: torch.Tensor | None,
-        step: Callable[[object, torch.Tensor | None], torch.Tensor],
-    ) -> torch.Tensor:
-        """Runs the forward and backward pass of one micro-batch.
-
-        `items` counts the tokens of all that this worker has in the step.
-
-        The backward pass multiplies the loss by a factor, and the loss gets a count that has the same factor. So the
-        gradient is right whether the loss divides by that count, by the accumulation steps or by nothing.
-        """
-        trainer, session, assignment = self._trainer, self._session, work.window.assignment
-        iteration, batch = work.iterations[number], work.batches[number]
-        self._factor = work.factor(number)
-        if number == 0:
-            self._own = 0.0
-            self._kept = {name: len(values) for name, values in _compat.trl_metrics(trainer).items()}
-        self._is_shared = iteration.exchanges and bool(assignment and assignment.exchange)
-        self._learning_rate = session.components.optimizers[0].param_groups[0].get("lr")
-        session.begin_iteration(iteration)
-        if iteration.exchanges:
-            self._weigh(work, items)
-        trainer.current_gradient_accumulation_steps = work.accumulation
-        self._count = None if items is None else traced(items.clamp(min=1) * float(self._factor or 1))
-        self._shares = sum(work.shares)
-        self._count_labels(batch, has_token_count=items is not None)
-        return step(batch, self._count)
-
-    def _weigh(self, work: Work, items: torch.Tensor | None) -> None:
-        """Weights this worker's gradient by its tokens if the loss is a mean over tokens, or else by its samples."""
-        if items is not None and getattr(self._trainer, "loss_is_scaled_for_ga", None) is not False:
-            self._session.weigh(items.sum())
-        else:
-            self._session.weigh(sum(work.shares))
-
-    def _count_labels(self, batch: Mapping[str, torch.Tensor], has_token_count: bool) -> None:
-        """Tells the session who counts the labels of this batch."""
-        trainer, losses = self._trainer, self._session.losses
-        has_default_loss = type(trainer).compute_loss is Trainer.compute_loss and torch.is_tensor(batch.get("labels"))
-        if has_default_loss and not has_token_count:
-            # The batch is copied, because the Trainer may remove its labels.
-            losses.count_labels(by_adapter=True, count=functools.partial(_count_tokens, trainer.model, dict(batch)))
-        else:
-            losses.count_labels(by_adapter=has_token_count, count=None)
-
-    def backward(self, original: Callable[..., None], loss: torch.Tensor, **options: object) -> None:
-        if self._count is not None and self._session.losses.ignores(loss, self._count):
-            self._session.losses.count_labels(by_adapter=False)
-            self._session.weigh(self._shares)
-        if self._factor:
-            self._own = self._own + loss.detach().float() * self._factor
-        gradients, self._sum = self._session.gradients, transfers.number(self._own)
-        if self._is_shared:
-            gradients.share_loss(self._sum)
-        original(loss * self._factor, **options)
-        if self._is_shared:
-            self._sum = gradients.loss
-
-    def end_step(self, work: Work) -> None:
-        """Records the loss of a step, unless this worker has had only a dummy."""
-        if not (work.window.assignment and work.window.weight) or self._session.gradients.is_void:
-            metrics = _compat.trl_metrics(self._trainer)
-            for name in metrics.keys() - {"num_tokens"}:
-                del metrics[name][self._kept.get(name, 0) :]
-                if not metrics[name]:
-                    del metrics[name]
-        if not work.window.counts or not (self._is_shared or any(work.shares)):
-            return
-        recorder, loss = self._session.recorder, float(self._sum)
-        samples = sum(map(self._session.setup.division.samples_of, work.iterations))
-        recorder.log(telemetry.usable({"loss": loss, "learning_rate": self._learning_rate}), samples)
-        if self._session.gradients.is_void:
-            return
-        if abs(loss) < float("inf") or not self._trainer.args.logging_nan_inf_filter:
-            for mean in self.means.values():
-                mean.total += loss
-                mean.count += 1
-
-    def repeat_last(self) -> None:
-        """Lets this worker's last loss stand for the step of another worker, because callbacks expect a loss in each
-        log.
-        """
-        if self.means["loss"].count:
-            return
-        loss = float(self._sum)
-        if math.isfinite(loss):
-            self.means["loss"] = _Mean(loss, 1)
-
-    def log(self, original: Callable[..., None], logs: dict[str, float], *args: object, **kwargs: object) -> None:
-        """Corrects the logged means. The `Trainer` would divide this worker's losses by the steps of all workers."""
-        for name in self.means.keys() & logs.keys():
-            mean, self.means[name] = self.means[name], _Mean()
-            logs[name] = mean.total / mean.count if mean.count else float("nan")
-            if name == "loss" and not mean.count:  # This worker has been idle.
-                del logs[name]
-        evaluated = {
-            name: value
-            for name, value in logs.items()
-            if name.startswith(("eval_", "test_")) and not name.endswith(_TIMINGS)
-        }
-        self._session.recorder.log(telemetry.usable(evaluated))
-        original(logs, *args, **kwargs)
-
-
-class _BestModel(Decider):
-    """The fields of the `TrainerState` that choose the best checkpoint, and protect it from `save_total_limit`."""
-
-    path_keys = ("best_model_checkpoint",)
-
-    def __init__(self, state: TrainerState, folder: str) -> None:
-        self._state, self.folder = state, folder
-        self._hidden: dict[str, object] = {}  # A later main worker may have that checkpoint.
-
-    def state_dict(self) -> dict[str, object]:
-        if self._hidden and self._hidden["best_metric"] == self._state.best_metric:
-            return self._hidden
-        return {name: getattr(self._state, name) for name in ("best_metric", "best_global_step", *self.path_keys)}
-
-    def load_state_dict(self, values: dict[str, Any]) -> None:
-        state = self._state
-        metric, step, path = values["best_metric"], values["best_global_step"], values["best_model_checkpoint"]
-        inside(self.folder, f"checkpoint-{step}")  # The Trainer makes this path.
-        state.best_metric, state.best_global_step = metric and float(metric), step and int(step)
-        state.best_model_checkpoint, self._hidden = path and os.fspath(path), {}
-
-    def best(self) -> tuple[float | None, str | None]:
-        return self._state.best_metric, self._state.best_model_checkpoint
-
-    def hide_best(self) -> None:
-        self._hidden = self.state_dict()
-        self._state.best_global_step = self._state.best_model_checkpoint = None
-
-
-class _Callback(Decider):
-    def __init__(self, callback: ExportableState, folder: str) -> None:
-        self._callback, self.folder = callback, folder
-
-    def state_dict(self) -> dict[str, object]:
-        return dict(self._callback.state().get("attributes", {}))
-
-    def load_state_dict(self, values: dict[str, Any]) -> None:
-        for name in self.state_dict():
-            setattr(self._callback, name, values[name])
-
-
 class _Training:
     """Controls each `Trainer.train()` through the methods that a subclass would override.
 
@@ -305,7 +107,7 @@ class _Training:
     def __init__(self, trainer: Trainer, session: Session) -> None:
         self._trainer, self._session = trainer, session
         self.options: dict[str, Any] = {}
-        self._loss = _Loss(trainer, session)
+        self._loss = Loss(trainer, session)
         self._role = Role(trainer, session.settings)
         self._calls = 0  # Calls of training_step for this work.
         self._steps_in_epoch = 1
@@ -325,16 +127,16 @@ class _Training:
             (handler, self._role.call_event),
         ]
         _patches.TRAINER.replace(trainer, "hyperparameter_search", _refuse_search)
-        _compat.wrap_requests(trainer, self._on_requests)
+        _compat_huggingface.wrap_requests(trainer, self._on_requests)
         for owner, method in overrides:
             _patches.TRAINER.replace(
                 owner, method.__name__, functools.partial(method, getattr(owner, method.__name__))
             )
-        _compat.avoid_data_parallel(trainer)
+        _compat_huggingface.avoid_data_parallel(trainer)
         trainer.args.ignore_data_skip = True  # The session finds its place in a resumed epoch.
         if not session.settings.is_main_now:
             _patches.TRAINER.replace(
-                trainer.args, "distributed_state", _OtherProcess(trainer.args.distributed_state, session.settings)
+                trainer.args, "distributed_state", OtherProcess(trainer.args.distributed_state, session.settings)
             )
 
     def _reset(self) -> None:
@@ -354,7 +156,7 @@ class _Training:
         self._session.begin_training()
         self._session.configure(**self.options)
         # Such as a reference model.
-        self._session.compare_frozen(_compat.models_and_loaders_of(self._trainer.accelerator))
+        self._session.compare_frozen(_compat_huggingface.models_and_loaders_of(self._trainer.accelerator))
         self._reset()
         self._ignore_keys = args[2] if len(args) > 2 else kwargs.get("ignore_keys_for_eval")
         checkpoint = args[0] if args else kwargs.get("resume_from_checkpoint")
@@ -369,7 +171,7 @@ class _Training:
             and trainer.args.load_best_model_at_end
             and trainer.state.best_model_checkpoint
         ):
-            _compat.load_best_model(trainer)  # The next training sends only the weights that train.
+            _compat_huggingface.load_best_model(trainer)  # The next training sends only the weights that train.
         return TrainOutput(output.global_step, output.metrics["train_loss"], output.metrics)
 
     def set_initial_training_values(
@@ -415,7 +217,7 @@ class _Training:
         )
         session.configure(callbacks=lambda: self._trainer.callback_handler.callbacks, hook_owner=self._trainer)
         if batch_size:
-            _compat.hide_length_from_trainer(loader)
+            _compat_huggingface.hide_length_from_trainer(loader)
         return epochs, sys.maxsize, *unchanged, sys.maxsize, max_steps
 
     def create_optimizer(self, original: Callable[..., Optimizer], *args: object, **kwargs: object) -> Optimizer:
@@ -455,7 +257,7 @@ class _Training:
             and type(trainer).compute_loss is Trainer.compute_loss
             and not (self._session.step and self._session.step.is_sum)
         ):
-            self._share_by_tokens(work)
+            self._loss.share_by_tokens(work, self._read)
         # The Trainer steps after a fixed number of micro-batches. So it gets empty ones instead of those of other
         # workers.
         empty = dict.fromkeys(
@@ -503,10 +305,10 @@ class _Training:
         decisions.events, self._feeder.before_window = lambda: self._events.texts, self._catch_up
         self._undo.callback(_patches.TRAINER.wrap(trainer.callback_handler, "call_event", self._call_event))
         if args.metric_for_best_model:
-            decisions.add("TrainerState", _BestModel(state, folder))
+            decisions.add("TrainerState", BestModel(state, folder))
         for callback in trainer.callback_handler.callbacks:
             if isinstance(callback, ExportableState):
-                decisions.add(type(callback).__name__, _Callback(callback, folder))
+                decisions.add(type(callback).__name__, CallbackState(callback, folder))
         return original(args, state, control)
 
     def on_step_end(
@@ -580,8 +382,7 @@ class _Training:
     def state_dict(self) -> dict[str, object]:
         recorded = set(map(str, self._recorded()))
         events = [text for text in self._events.texts if text not in recorded]
-        means = {name: [mean.total, mean.count] for name, mean in self._loss.means.items()}
-        return {"events": events, "counters": self._counters.state_dict(), "means": means}
+        return {"events": events, "counters": self._counters.state_dict(), "means": self._loss.state_dict()}
 
     def load_state_dict(self, values: dict[str, Any], progress: Progress, load_weights: Callable[[], None]) -> None:
         events, step, is_main = self._events, progress.step, self._session.settings.is_main_now
@@ -598,9 +399,7 @@ class _Training:
             if is_main:
                 events.report_delay(missed)
         self._counters.load_state_dict(values["counters"])
-        self._loss.means = {
-            name: _Mean(float(values["means"][name][0]), int(values["means"][name][1])) for name in self._loss.means
-        }
+        self._loss.load_state_dict(values["means"])
 
     # ---- logs and evaluations ----
 
@@ -614,7 +413,7 @@ class _Training:
                 serve()
         elif control.should_log or control.should_evaluate or control.should_save:
             evaluates, control.should_evaluate = control.should_evaluate, False
-            with _compat.without_checkpoints(trainer):
+            with _compat_huggingface.without_checkpoints(trainer):
                 serve()
                 if (
                     evaluates
@@ -727,28 +526,9 @@ class _Training:
         if ends_epoch:
             flow.on_epoch_end(trainer.args, trainer.state, trainer.control)
         serve = self._serve
-        _compat.evaluate_and_save(trainer)
+        _compat_huggingface.evaluate_and_save(trainer)
         self._serve = serve
         return not trainer.control.should_training_stop
-
-    def _share_by_tokens(self, work: Work) -> None:
-        """The model takes the mean over the tokens of each micro-batch.
-
-        So a part of a micro-batch counts by its share of these tokens.
-        """
-        model = self._trainer.model
-        accumulates = work.accumulation != 1
-        for number, (iteration, batch) in enumerate(zip(work.iterations, work.batches)):
-            if not iteration.weight:  # A dummy has no share.
-                continue
-            if accumulates and not iteration.whole:  # This worker has the whole micro-batch.
-                continue
-            own_tokens = _count_tokens(model, batch)
-            if own_tokens is None:
-                continue
-            # Without accumulation, all parts belong to one micro-batch, so only their ratio matters.
-            all_tokens = _count_tokens(model, self._read(iteration.whole)) if accumulates else 1
-            work.shares[number] = own_tokens / (all_tokens or 1)
 
     def _read(self, indices: Any) -> Any:
         stream, loader = self._session.setup.stream, self._loader
@@ -801,19 +581,6 @@ def _is_missing(checkpoint: object, folder: str) -> bool:
     if checkpoint is True:
         return not os.path.isdir(folder) or get_last_checkpoint(folder) is None
     return isinstance(checkpoint, (str, os.PathLike)) and not os.path.exists(checkpoint)
-
-
-def _count_tokens(model: transformers.PreTrainedModel, batch: Mapping[str, torch.Tensor]) -> int | None:
-    """Returns how many labels the model predicts, or None if the batch has no tensor of labels."""
-    labels = batch.get("labels")
-    if not isinstance(labels, torch.Tensor):
-        return None
-    is_causal = (
-        hasattr(model, "can_generate")
-        and model.can_generate()
-        and not getattr(model.config, "is_encoder_decoder", False)
-    )
-    return int(batch.get("shift_labels", labels[..., 1:] if is_causal else labels).ne(-100).sum())
 
 
 def _add_requests(target: TrainerControl, source: TrainerControl) -> None:

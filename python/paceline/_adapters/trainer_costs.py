@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, SequentialSampler
 from transformers.trainer_pt_utils import LengthGroupedSampler
 from transformers.trainer_utils import RemoveColumnsCollator
 
-from paceline import _compat
+from paceline import _compat_huggingface
 from paceline._data.costs import Costs, Lengths
 from paceline._data.generators import Generators
 from paceline._data.reader import copy_of
@@ -65,12 +65,12 @@ def _token_counts(dataset: Any) -> Lengths:
     if not _is_arrow(dataset):
         return numpy.array([len(row["input_ids"]) for row in dataset])
     counts = [chunk.value_lengths().to_numpy() for chunk in dataset.data.column("input_ids").chunks]
-    return numpy.asarray(numpy.concatenate(counts)[_compat.selected_rows(dataset)])
+    return numpy.asarray(numpy.concatenate(counts)[_compat_huggingface.selected_rows(dataset)])
 
 
 def _column(dataset: Any, name: str) -> Lengths:
     if _is_arrow(dataset):
-        return numpy.array(dataset.data.column(name).to_numpy()[_compat.selected_rows(dataset)], float)
+        return numpy.array(dataset.data.column(name).to_numpy()[_compat_huggingface.selected_rows(dataset)], float)
     return numpy.array([row[name] for row in dataset] if type(dataset) is list else [], float)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from transformers import PreTrainedTokenizerBase, Trainer
 
-from paceline import _compat
+from paceline import _compat_huggingface
 from paceline._adapters.feeder import Work
 from paceline._base import watchdog
 from paceline._data.generators import Generators
@@ -35,7 +35,7 @@ class Counters:
             isinstance(trainer.processing_class, PreTrainedTokenizerBase) and not trainer.args.dataloader_num_workers
         )
         self._reads_all = self._mode not in ("no", False) or (
-            has_cheap_data and _compat.trl_tokens(trainer) is not None
+            has_cheap_data and _compat_huggingface.trl_tokens(trainer) is not None
         )
         self._is_divided = bool(session.setup.order and session.setup.division.batch_size)
 
@@ -73,7 +73,7 @@ class Counters:
         return [
             trainer.state.total_flos + trainer.current_flos,
             trainer.state.num_input_tokens_seen,
-            _compat.trl_tokens(trainer) or 0,
+            _compat_huggingface.trl_tokens(trainer) or 0,
         ]
 
     def _set(self, totals: Sequence[float]) -> None:
@@ -81,7 +81,7 @@ class Counters:
         flos, tokens = float(totals[0]), round(totals[1])
         trainer.state.total_flos, trainer.current_flos = flos, 0
         trainer.state.num_input_tokens_seen = tokens
-        _compat.set_trl_tokens(trainer, round(totals[2]))
+        _compat_huggingface.set_trl_tokens(trainer, round(totals[2]))
 
     def _whole(self, work: Work, indices: object) -> object:
         own = [batch for one, batch in zip(work.iterations, work.batches) if are_equal(one.indices, indices)]

@@ -28,7 +28,7 @@ import torch
 from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 from transformers import Trainer
 
-from paceline import _compat, _patches
+from paceline import _compat, _compat_huggingface, _patches
 from paceline._adapters import evaluation_checks as checks
 from paceline._adapters.evaluation_schedule import Schedule
 from paceline._adapters.trainer_costs import borrowed_collator, find_costs
@@ -338,7 +338,7 @@ class _Lead:
         return checks.ModelState(self._trainer).fingerprint()
 
     def _add_metrics(self, received: Mapping[str, list[float]]) -> None:
-        own = _compat.trl_metrics(self._trainer, "eval")
+        own = _compat_huggingface.trl_metrics(self._trainer, "eval")
         if received.keys() != own.keys():
             raise ValueError("it has other metrics")
         # TRL's num_tokens counts the training, and not the evaluation.
@@ -451,7 +451,7 @@ class _Helper:
                 if is_new and batch not in self._wanted():
                     raise _Withdrawn
 
-        trainer, metrics = self._trainer, _compat.trl_metrics(self._trainer, "eval")
+        trainer, metrics = self._trainer, _compat_huggingface.trl_metrics(self._trainer, "eval")
         metrics.clear()
         try:
             with torch.nn.modules.module.register_module_forward_pre_hook(check):

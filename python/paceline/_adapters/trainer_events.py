@@ -16,7 +16,7 @@ from typing import NamedTuple
 import torch
 from transformers import Trainer, TrainerCallback, TrainerControl
 
-from paceline import _compat, _patches
+from paceline import _compat_huggingface, _patches
 from paceline._adapters import hub
 from paceline._adapters.trainer_role import Role
 from paceline._base.backend import Effect
@@ -111,7 +111,7 @@ class Events:
                 handler.eval_dataloader = trainer.get_eval_dataloader(last_name)
             trainer.control = getattr(handler, name)(trainer.args, state, trainer.control, values)
             if name == "on_evaluate":
-                _compat.note_best_metric(trainer, values)
+                _compat_huggingface.note_best_metric(trainer, values)
         state.global_step, state.epoch = position
 
     def replay_past(self, events: list[Event], reports: bool = False) -> None:

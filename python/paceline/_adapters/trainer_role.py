@@ -100,3 +100,28 @@ class Role:
 def _needs_setup(callback: TrainerCallback) -> bool:
     kind = type(callback)
     return getattr(kind, "on_train_begin", None) not in _NEEDS_NO_SETUP and not kind.__module__.startswith("paceline.")
+
+
+class OtherProcess:
+    """Tells the `Trainer` that it is not the main process.
+
+    Then it starts no trackers, shows no progress bar and writes no files.
+
+    It writes files once this worker has become the main one. `Role` then tells the callbacks.
+    """
+
+    def __init__(self, state: object, settings: Settings) -> None:
+        self._state, self._settings = state, settings
+
+    @property
+    def process_index(self) -> int:
+        return 0 if self._settings.is_main_now else max(1, self._settings.rank)
+
+    @property
+    def local_process_index(self) -> int:
+        return 0 if self._settings.is_first_remote else self.process_index
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("_"):  # copy and pickle ask before `_state` exists.
+            raise AttributeError(name)
+        return getattr(self._state, name)

@@ -14,7 +14,7 @@ import torch
 from torch.nn.parameter import is_lazy
 from torch.optim import Optimizer
 
-from paceline import _compat
+from paceline import _compat, _compat_huggingface
 from paceline._base import transfers
 from paceline._state.bulk import Snapshot, ViewCopier
 from paceline.errors import InvalidArgument
@@ -56,7 +56,7 @@ def _is_frozen(layer: torch.nn.Module, name: str) -> bool:
 def _weights_of(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
     """Yields the parameters, and the buffers of quantized weights. It loads one offloaded weight at a time."""
     for name, parameter in model.named_parameters(remove_duplicate=False):
-        values = _compat.offloaded_weight(model, name) if parameter.is_meta else parameter
+        values = _compat_huggingface.offloaded_weight(model, name) if parameter.is_meta else parameter
         if values is not None and has_values(values) and values.numel() > 0:
             yield _compat.plain_name(name), values.to(parameter.dtype) if parameter.is_meta else values
     for name, buffer in model.named_buffers():
@@ -567,6 +567,6 @@ class FlatModel:
         for number, model in enumerate(self.modules):
             prefix = f"{number}." if len(self.modules) > 1 else ""
             for name, parameter in model.named_parameters(remove_duplicate=False):
-                values = _compat.offloaded_weight(model, name) if parameter.is_meta else None
+                values = _compat_huggingface.offloaded_weight(model, name) if parameter.is_meta else None
                 if values is not None:
                     yield [prefix + _compat.plain_name(name)], values.to(parameter.dtype)

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import torch
 from torch.optim import Optimizer
 
-from paceline import _compat, _patches
+from paceline import _compat, _compat_huggingface, _patches
 from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.clock import clock
@@ -165,7 +165,9 @@ class UpdateGuard:
     @clock.overhead
     def _after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
         phase, step = self._session.phase, self._session.step
-        _compat.mark_skipped(self._session.components.wrappers.get(optimizer), bool(step and step.is_call_dropped))
+        _compat_huggingface.mark_skipped(
+            self._session.components.wrappers.get(optimizer), bool(step and step.is_call_dropped)
+        )
         if step and step.is_call_dropped:
             return step.count_scaler_update()
         if phase and step:
