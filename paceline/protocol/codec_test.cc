@@ -142,7 +142,6 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Push{.hyperparameters = {{.skipped = {2, 1}}}},
       Decide{.updates = {{.backdating = Backdating{.rate = 0}}}},
       ScriptTiming{.step_seconds = -1},
-      Costs{.micro_batches = {1, 0}},
       Assign{.encoding = {static_cast<Compression>(6)}},
       Push{.compression = {Compression::LowRank, CompressionSpec::kMaxRank + 1}},
       Configure{.optimizer_configs = {{"sgd"}}, .tensors = {{0, 1}}},

@@ -113,16 +113,7 @@ enum class Mode : std::uint8_t {
 struct Part {
   std::uint64_t step = 0;
   Range range;
-  float cost = 1;  // Mean of the Costs of its positions.
   bool operator==(const Part&) const = default;
-};
-
-// A script says how long its next micro-batches take, relative to an average one. A micro-batch has
-// Enroll::grain positions.
-struct Costs {
-  std::uint64_t step = 0;  // The step of the first micro-batch.
-  std::vector<float> micro_batches;
-  bool operator==(const Costs&) const = default;
 };
 
 // A round spreads its vectors over aggregators like this. A vector consists of stripes, and each

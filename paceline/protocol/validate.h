@@ -229,16 +229,6 @@ inline std::string_view validate(const Enroll& enroll) {
   }
   return require(enroll.bf16_share >= 0 && enroll.bf16_share <= 1, "a share outside 0 to 1");
 }
-constexpr bool is_cost(float cost) { return cost >= 1e-3F && cost <= 1e3F; }
-inline std::string_view validate(const Part& part) {
-  return require(is_cost(part.cost), "a cost out of range");
-}
-inline std::string_view validate(const Costs& costs) {
-  for (const float cost : costs.micro_batches) {
-    if (!is_cost(cost)) return "a cost out of range";
-  }
-  return require(costs.step <= kMaxSteps, "a step that is too large");
-}
 inline std::string_view validate(const Finding& finding) {
   return require(finding.kind.size() <= 64 && finding.text.size() <= 2000,
                  "a text that is too long");

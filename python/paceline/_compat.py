@@ -26,13 +26,11 @@ from torch.utils.data import DataLoader
 from paceline import _patches
 
 if TYPE_CHECKING:
-    import datasets
     from accelerate import Accelerator
     from accelerate.optimizer import AcceleratedOptimizer
     from lightning import pytorch as pl
     from lightning.pytorch.loops.fetchers import _DataFetcher
     from lightning.pytorch.loops.progress import _Progress
-    from numpy.typing import NDArray
     from optuna import Trial
     from torch._C._distributed_c10d import Store
     from torch._ops import HigherOrderOperator, OpOverload
@@ -805,14 +803,6 @@ def forward_hooks(model: torch.nn.Module) -> list[Callable[..., object]]:
         for layer in model.modules()
         for hook in (*layer._forward_pre_hooks.values(), *layer._forward_hooks.values())
     ]
-
-
-def selected_rows(dataset: datasets.Dataset) -> slice | NDArray[numpy.uint64]:
-    """Returns an index into the table of a Hugging Face `Dataset`.
-
-    A shuffle, a filter or a split leaves that table as it is.
-    """
-    return slice(None) if dataset._indices is None else dataset._indices.column(0).to_numpy()
 
 
 def avoid_data_parallel(trainer: Trainer) -> None:

@@ -412,14 +412,6 @@ void bind_messages(LockstepClass& type) {
           },
           "task"_a, "nanoseconds"_a, kNoGil)
       .def(
-          "send_costs",
-          [](LockstepWorker& self, std::uint64_t step, const std::vector<float>& micro_batches) {
-            const protocol::Costs costs{step, micro_batches};
-            if (validate(costs).empty())
-              self.use([&](Worker& worker) { worker.link().share_costs(costs); });
-          },
-          "step"_a, "costs"_a, kNoGil)
-      .def(
           "share_decisions",
           [](LockstepWorker& self, const StateBuffer& decisions) {
             self.use([&](Worker& worker) { worker.link().share_decisions(decisions.payload); });

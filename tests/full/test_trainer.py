@@ -231,55 +231,6 @@ def test_calibration_and_audit_change_nothing_and_copy_no_weights(tmp_path, monk
     assert run.rule.has_passed_audit and not run.findings
 
 
-def test_workers_train_any_micro_batches_and_tell_the_run_their_costs(tmp_path, monkeypatch):
-    from fake_run import FakeBackend
-    from paceline._base.backend import Assignment, Part
-
-    def in_turns(backend, step, like):
-        parts = [Part(step, 4 * number, 4 * number + 4) for number in range(3) if (number + like) % 2 == backend.rank]
-        return Assignment(step, "exact", parts, exchange=backend)
-
-    def make():
-        return make_trainer(
-            tmp_path, num_train_epochs=2, eval_strategy="no", save_strategy="no", dataloader_num_workers=1
-        )
-
-    alone, tokens = make(), []
-    alone.model.get_input_embeddings().register_forward_pre_hook(lambda _, inputs: tokens.append(inputs[0].numel()))
-    alone.train()
-    monkeypatch.setattr(FakeBackend, "assignment", in_turns)
-    run = fake_run(lambda _: [8, 4])
-    for trainer in run.train(lambda session: train(make(), session), 2):
-        assert distance(trainer.model.state_dict(), alone.model.state_dict()) < 1e-5
-        assert trainer.state.total_flos == pytest.approx(alone.state.total_flos)
-    assert {step for step, _ in run.costs} == {0, 4}
-    scale = run.costs[0][1][0] / (tokens[0] + 80)
-    for step, costs in run.costs:  # An epoch has 11 micro-batches, and its last step is short.
-        assert costs == pytest.approx([(count + 80) * scale for count in tokens[step // 4 * 11 :][:9]])
-        assert sum(costs) == pytest.approx(9, rel=0.1)
-
-
-@pytest.mark.parametrize(
-    "data, size, tokens",
-    [
-        (list, lambda lengths: len(lengths) * max(lengths), 18),
-        (list, lambda lengths: len(lengths) * min(6, max(lengths)), 12),
-        (list, sum, 11),
-        (list, lambda lengths: len(lengths) * 16, None),
-        (lambda rows: torch.utils.data.Subset(rows, range(3)), sum, None),
-    ],
-)
-def test_costs_follow_the_collator_and_need_plain_data(data, size, tokens):
-    from paceline._adapters.trainer_costs import find_costs
-
-    def collate(rows):
-        return {"input_ids": torch.zeros(size([len(row.pop("input_ids")) for row in rows]))}
-
-    rows = data([{"input_ids": [0] * length} for length in (2, 9, 5)])
-    costs = find_costs(torch.utils.data.DataLoader(rows, 2, collate_fn=collate), 2, rows, "length")
-    assert (costs and costs.tokens([0, 1])) == tokens
-
-
 class Adapt(transformers.TrainerCallback):
     """Notes its events, changes the sampler and the optimizer after each evaluation, and stops at a token budget."""
 

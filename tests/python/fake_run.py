@@ -98,7 +98,7 @@ class FakeRun:
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
-        self.costs, self.saved, self.inboxes = [], [], collections.defaultdict(list)
+        self.saved, self.inboxes = [], collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
         self.shares_evaluations = False
         self.baton = threading.Condition()
@@ -291,9 +291,6 @@ class FakeBackend:
     def finish(self, is_sound, has_failed):
         pass
 
-    def send_costs(self, step, costs):
-        self.run.costs.append((step, costs))
-
     def send_evaluation(self, message):
         if self.run.shares_evaluations:
             self.run.inboxes[1 - self.rank].append(states.pack(message))
@@ -388,9 +385,6 @@ class SparseBackend:
 
     def take_evaluations(self):
         return []
-
-    def send_costs(self, step, costs):
-        pass
 
     def share_decisions(self):
         pass

@@ -77,7 +77,7 @@ PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, datas
                 limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
-PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, reports_costs, evaluation, reading, dummy)
+PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, evaluation, reading, dummy)
 PACELINE_STRUCT(lockstep::Program, units, min_part, grain, steps, epoch_steps, names_last_step,
                 breaks_after, breaks_in_step, exchanges, skips_every, skips_alone, fails, garbage,
                 spike_every, spike, hang, slow_load, is_slow_load_busy, validation, copy, padding,

@@ -73,12 +73,11 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const bool is_forced = estimator.participation != Participation::Useful;
   const std::optional<Plan> alone = one_worker(estimator);
   std::vector<Plan> plans = joint_plans(estimator, current);
-  const Estimator by_cost = estimator.with_costs();
   // A worker's first parts include its warm-up, so it may only seem to be slow. The trial goes on
   // while each step loses only a small share of the budget's credit.
   const auto is_cheap_trial = [&](const Plan& plan) {
     if (!plan.continues(current)) return false;
-    const double loss = timed(by_cost, plan).step_seconds - estimator.alone;
+    const double loss = timed(estimator, plan).step_seconds - estimator.alone;
     return loss <= kTrialShare * estimator.input.credit;
   };
   const bool is_measuring =
@@ -87,7 +86,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   if (plans.empty()) return std::nullopt;
 
   const auto merit = [&](const Plan& plan) {
-    const double score = CostModel::of(plan.mode, by_cost)->score(plan);
+    const double score = CostModel::of(plan.mode, estimator)->score(plan);
     const bool stays =
         plan.continues(current) && (score >= 1 || plan.mode == Mode::Alone || is_measuring);
     const double crowding = std::pow(std::max(1.0, real(plan.shares.size()) / 2), kCrowding);
@@ -107,7 +106,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
       model->score(best) < (kNewShares + noise / 2) * model->score(*kept))
     best = *kept;
   if (needs_trial(best, estimator.all)) model->begin_trial(best);
-  return timed(by_cost, std::move(best));
+  return timed(estimator, std::move(best));
 }
 
 }  // namespace

@@ -3,8 +3,6 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "paceline/lockstep/planner/sample_costs.h"
-
 namespace paceline::core::lockstep {
 namespace {
 
@@ -44,16 +42,6 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerIsIdle) {
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_THAT(shares_of(chosen()), ElementsAre(5, 5, 5, 1));
   EXPECT_THAT(reason(), HasSubstr("worker 4 is idle"));
-}
-
-TEST_F(Choice, AWorkerThatIsTooSlowForAverageSamplesTakesTheShortOnes) {
-  input.batch.grain = 2;
-  for (const double speed : {1.0, 1.0, 1.0, 1.0 / 3}) add(speed, 0.06);
-  EXPECT_EQ(chosen().shares.size(), 3U);
-  SampleCosts costs(16, 2);
-  costs.take({0, {1.25, 1.25, 0.25, 1.25, 1.25, 0.25, 1.25, 1.25}}, 0);
-  input.costs = &costs;
-  EXPECT_EQ(chosen().shares.size(), 4U);
 }
 
 TEST_F(Choice, APolicyNeedsALinkThatCarriesItsQuantizedSteps) {

@@ -5,7 +5,6 @@
 #include <utility>
 
 #include "paceline/base/check.h"
-#include "paceline/lockstep/planner/sample_costs.h"
 
 namespace paceline::core::lockstep {
 namespace {
@@ -130,30 +129,7 @@ double Estimator::gradient_wait(const Plan& plan) const {
   return input.corrections.gradient_seconds(input, workers, backward);
 }
 
-Estimator Estimator::with_costs() const {
-  Estimator copy = *this;
-  copy.costs = input.costs;
-  return copy;
-}
-
-std::optional<double> CostModel::compute_by_cost(const Plan& plan,
-                                                 std::optional<Traffic> traffic) const {
-  if (estimator_.costs == nullptr || plan.mode != protocol::Mode::Exact ||
-      !input_.batch.allows(input_.batch.grain))
-    return std::nullopt;
-  std::vector<sync::StepTime> times;
-  std::vector<std::uint64_t> shares;
-  for (const Candidate& worker : estimator_.members(plan)) {
-    if (worker.capacity < units_) return std::nullopt;
-    times.push_back(estimator_.time_of(worker));
-    if (traffic) times.back().fixed += estimator_.overhead(worker, *traffic);
-    shares.push_back(plan.shares.at(worker.id));
-  }
-  return estimator_.costs->step_seconds(times, shares);
-}
-
 double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) const {
-  if (const std::optional<double> seconds = compute_by_cost(plan, traffic)) return *seconds;
   double seconds = 0;
   for (const Candidate& worker : estimator_.members(plan)) {
     const double overhead = traffic ? estimator_.overhead(worker, *traffic) : 0;

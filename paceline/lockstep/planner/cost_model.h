@@ -28,12 +28,7 @@ struct Estimator {
   double exact_exchange(const Plan& plan) const;
   double gradient_wait(const Plan& plan) const;  // The same without the scripts' copies.
 
-  // Returns a copy that expects the run to give out micro-batches by their costs. Shares still
-  // count samples, so this copy can compare sets of workers, but not their shares.
-  Estimator with_costs() const;
-
   const PlannerInput& input;
-  const SampleCosts* costs = nullptr;
   Participation participation = input.user.participation();
   double alone;    // Seconds of a whole batch on the fastest worker.
   Candidates all;  // The workers with the best links come first, and among them the fastest.
@@ -70,8 +65,6 @@ class CostModel {
   // A plan that has lost a worker has lost its share too. A new rule may forbid a share.
   bool covers_its_steps(const Plan& plan) const;
   double busy_seconds(const Plan& plan, const Candidate& worker) const;  // in a step
-  // Like compute(). Returns null if the run would divide the plan's steps by count.
-  std::optional<double> compute_by_cost(const Plan& plan, std::optional<Traffic> traffic) const;
   double regroup_seconds(const Plan& plan) const;
   double after_changes(const Plan& plan, double speedup) const;
   // Gives out the shares of an empty plan. It fails unless at least two workers get a part.

@@ -4,7 +4,6 @@
 #include "paceline/base/text.h"
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/lockstep/planner/cost_model.h"
-#include "paceline/lockstep/planner/sample_costs.h"
 
 // The cost model of each mode.
 namespace paceline::core::lockstep {
@@ -112,14 +111,8 @@ class GradientModel final : public CostModel {
   }
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    std::vector<Plan> found;
-    if (auto plan = exact(workers, estimator_.participation)) found.push_back(std::move(*plan));
-    // A worker that is too slow for average samples may still take the shortest micro-batch.
-    const bool has_costs = input_.costs != nullptr && !input_.costs->is_empty();
-    if (has_costs && estimator_.participation == Participation::Useful) {
-      if (auto plan = exact(workers, Participation::Punctual)) found.push_back(std::move(*plan));
-    }
-    return found;
+    const std::optional<Plan> plan = exact(workers, estimator_.participation);
+    return plan ? std::vector{*plan} : std::vector<Plan>();
   }
 
   std::optional<Plan> renew(Plan current) const override {

@@ -51,7 +51,6 @@ struct Candidate {
 };
 
 struct PlannerInput;
-class SampleCosts;
 
 // Remembers how much longer real exchanges took than their links suggest. Gradients overlap with
 // the backward pass, and a busy host is slower than a probe.
@@ -115,7 +114,6 @@ struct PlannerInput {
   double buckets = 1;
   std::uint64_t epoch_steps = 0;  // 0: the script has no epochs
   double steps_left = 0;          // A guess, unless the script names its last step.
-  const SampleCosts* costs = nullptr;
   UserChoices user = {};
   Corrections corrections = {};
   std::vector<Machine> machines = {};   // With only the aggregators that the run may use now.

@@ -93,8 +93,7 @@ Action ScriptLoop::answer(Action action) {
   const bool needs_done =
       action == Action::Merge || is_snapshot(action) || action == Action::Restore;
   if (action == Action::Train)
-    stopwatch_.begin_step(script_.assignment.step, script_.assignment.parts,
-                          script_.assignment.cost);
+    stopwatch_.begin_step(script_.assignment.step, script_.assignment.parts);
   if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
   if (needs_done && std::exchange(doing_, action) != action) doing_since_ = now();
   script_.is_behind = action == Action::Behind || (script_.is_behind && action != Action::Restore);

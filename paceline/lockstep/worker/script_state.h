@@ -56,7 +56,6 @@ struct Assignment {
   std::uint64_t group = 0;  // The group that all-reduces this step, or 0.
   protocol::Audit audit = {};
   bool is_compared = false;  // The norm for may_apply() is only compared with those of the others.
-  double cost = 1;           // Mean of protocol::Part::cost over its positions.
 };
 
 // What a script shares with its worker, and what one round leaves to the next. Drivers write only

@@ -24,14 +24,10 @@ Action Stepper::begin_step() {
                 .rule = round.rule,
                 .group = round.route.group,
                 .audit = round.audit};
-  double cost = 0;
   auto part = std::ranges::lower_bound(round.parts, assignment.step, {}, &protocol::Part::step);
-  for (; part != round.parts.end() && part->step == assignment.step; ++part) {
+  for (; part != round.parts.end() && part->step == assignment.step; ++part)
     assignment.parts.push_back(part->range);
-    cost += part->cost * static_cast<double>(part->range.count);
-  }
   step_ = Step{out_.now(), count_of(assignment.parts)};
-  if (cost > 0) assignment.cost = cost / static_cast<double>(step_->units);
   return Action::Train;
 }
 
@@ -62,8 +58,8 @@ void Stepper::note_applied(double norm) {
 }
 
 Duration Stepper::share_of(Duration of_a_batch, std::uint64_t units) const {
-  return from_seconds(to_seconds(of_a_batch) * script_.assignment.cost *
-                      static_cast<double>(units) / static_cast<double>(script_.units));
+  return from_seconds(to_seconds(of_a_batch) * static_cast<double>(units) /
+                      static_cast<double>(script_.units));
 }
 
 // The floor covers the time that end_step() measures. A step that seemed shorter would make an
@@ -99,7 +95,7 @@ bool Stepper::end_step(std::vector<float> sample) {
   overhead_ += step.overhead;
   exchange_time_ = step.waited;
   const Duration took = out_.now() - step.began - step.waited - step.overhead;
-  times_.emplace_back(from_seconds(to_seconds(took) / assignment.cost), step.units);
+  times_.emplace_back(took, step.units);
   sample_ = std::move(sample);
   return true;
 }

@@ -17,9 +17,8 @@ void Stopwatch::stop(Time now) {
   since_.reset();
 }
 
-void Stopwatch::begin_step(std::uint64_t step, std::span<const protocol::Range> parts,
-                           double cost) {
-  lap_ = {.step = step, .cost = cost};
+void Stopwatch::begin_step(std::uint64_t step, std::span<const protocol::Range> parts) {
+  lap_ = {.step = step};
   for (const protocol::Range& part : parts) lap_.units += part.count;
   lap_.is_whole = parts.size() == 1 && lap_.units == units_ && parts[0].begin % units_ == 0;
 }
@@ -49,7 +48,7 @@ void Stopwatch::count_step(Lap lap) {
   }
   lap.usual = lap.is_whole ? time_whole(lap) : time_part(lap);
   if (lap.usual == 0) return;
-  lap.excess = lap.seconds - lap.cost * lap.usual;
+  lap.excess = lap.seconds - lap.usual;
   if (!lap.is_complete) lap.excess = std::max(lap.excess, 0.0);
   if (last_.step == lap.step) {  // A repeated step counts once.
     side_seconds_ -= last_.excess;
@@ -58,8 +57,8 @@ void Stopwatch::count_step(Lap lap) {
   side_seconds_ += lap.excess;
   last_ = lap;
   if (first_.is_whole && steps_ <= kEarlySteps)
-    first_.excess = first_.seconds -
-                    first_.cost * (whole_steps_ > 0 ? whole_.value() : lap.usual / share_of(lap));
+    first_.excess =
+        first_.seconds - (whole_steps_ > 0 ? whole_.value() : lap.usual / share_of(lap));
 }
 
 // A run may have only one whole step. If that takes far longer than all its parts together, the
@@ -67,9 +66,9 @@ void Stopwatch::count_step(Lap lap) {
 double Stopwatch::time_whole(const Lap& lap) {
   constexpr double kMaxOverParts = 1.5;
   const double parts = last_.step && !last_.is_whole ? last_.usual / share_of(last_) : HUGE_VAL;
-  if (lap.seconds / lap.cost > kMaxOverParts * parts) return parts;
+  if (lap.seconds > kMaxOverParts * parts) return parts;
   if (lap.is_complete) {
-    whole_.add(lap.seconds / lap.cost);
+    whole_.add(lap.seconds);
     ++whole_steps_;
   }
   return whole_.value();
@@ -81,7 +80,7 @@ double Stopwatch::time_part(const Lap& lap) {
   if (parts_.size() > sync::kSizesRemembered) parts_.clear();
   sync::MovingMedian& usual = parts_[lap.units];
   if (lap.is_complete) {
-    usual.add(lap.seconds / lap.cost);
+    usual.add(lap.seconds);
     part_seconds_ += usual.value();
     part_shares_ += share_of(lap);
   }

@@ -25,7 +25,7 @@ class Stopwatch {
   void stop(Time now);                    // The script waits for the run.
   // Call it at least once in a second. A longer gap means that the process was frozen.
   void tick(Time now);
-  void begin_step(std::uint64_t step, std::span<const protocol::Range> parts, double cost = 1);
+  void begin_step(std::uint64_t step, std::span<const protocol::Range> parts);
   void end_step() { lap_.is_complete = true; }
   // Of the lap, the script's own code has taken at most `seconds`. It has asked for its first batch
   // at least `age` ago.
@@ -38,11 +38,10 @@ class Stopwatch {
   struct Lap {
     std::optional<std::uint64_t> step;
     std::uint64_t units = 0;
-    double cost = 1;  // As in Assignment.
     bool is_whole = false;
     bool is_complete = false;
     double seconds = 0;
-    double usual = 0;   // seconds of a step of its size, with samples of average cost
+    double usual = 0;   // seconds of a step of its size
     double excess = 0;  // seconds
 
     // Returns the seconds that the script would also have spent alone. Dummy batches and aborted

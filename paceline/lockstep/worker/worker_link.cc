@@ -33,7 +33,6 @@ void WorkerLink::enroll(const protocol::Enroll& script, const std::optional<Repl
   out_.send(kCoordinator, script);
   for (const protocol::Finding& finding : findings_) out_.send(kCoordinator, finding);
   if (decisions_) out_.send(kCoordinator, protocol::Decisions{}, decisions_);
-  if (costs_) out_.send(kCoordinator, *costs_);
   if (spare) out_.send(kCoordinator, protocol::Spare{spare->position});
   if (leaving_) out_.send(kCoordinator, protocol::Goodbye{});
 }
@@ -43,7 +42,6 @@ void WorkerLink::begin_phase(const protocol::Enroll& script, bool is_same_traini
     return !is_same_training || finding.effect == protocol::Finding::Effect::Sliced;
   });
   decisions_ = new_decisions_ = nullptr;
-  costs_.reset();
   if (is_up_ && !ending_) enroll(script, std::nullopt);
 }
 

@@ -39,7 +39,6 @@ class WorkerLink {
     if (is_up_) out_.send(kCoordinator, std::move(message), payload);
   }
   void add_finding(protocol::Finding finding);
-  void share_costs(protocol::Costs costs) { send(*(costs_ = std::move(costs))); }
   void share_decisions(Payload decisions);
   // Returns the last payload of protocol::Decisions, or null if the script has it already.
   Payload take_decisions() { return std::exchange(new_decisions_, nullptr); }
@@ -67,7 +66,6 @@ class WorkerLink {
   std::uint32_t unanswered_ = 0;  // Enrollments in later phases without their Ready.
   Time waits_until_{};            // End of the wait for a new coordinator, if the worker leaves.
   std::vector<protocol::Finding> findings_;
-  std::optional<protocol::Costs> costs_;
   Payload decisions_;  // The last ones that it has sent or received.
   Payload new_decisions_;
   std::deque<Payload> evaluations_;

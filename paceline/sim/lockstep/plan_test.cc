@@ -117,33 +117,6 @@ TEST_F(Planning, SixteenHostsShareRightAfterTheAudit) {
   EXPECT_LT(outcome.seconds, 3.6);
 }
 
-TEST_F(Planning, EqualMachinesGainMoreIfTheyKnowTheCostsOfTheirMicroBatches) {
-  setup.program.can_add_dry_runs = true;
-  setup.program.grain = 8;
-  setup.program.effort.spread = 0.7;
-  const double by_count = train(0.001).seconds;
-  setup.program.effort.reports_costs = true;
-  const Outcome by_cost = train(0.001);
-  EXPECT_LT(by_cost.seconds, 0.9 * by_count);
-  EXPECT_NEAR(by_cost.stats.lockstep->times.alone, setup.program.work({0, 200 * 64}), 6);
-}
-
-TEST_F(Planning, AHostWithAThirdOfTheSpeedHelpsThreeOthersWithShortMicroBatches) {
-  setup.program.units = 16;
-  setup.program.grain = 2;
-  setup.program.steps = 400;
-  setup.program.can_add_dry_runs = true;
-  setup.program.effort = {
-      .cold = 0.3, .spread = 0.6, .reports_costs = true, .reading = 2, .dummy = 2};
-  for (const int factor : {3, 3, 3, 9}) {
-    setup.cluster.speeds.push_back(
-        {.step = seconds(factor), .jitter = 0.02, .fixed = milliseconds(40 * factor)});
-  }
-  const Outcome four = train(0.03, {}, 4);
-  EXPECT_GT(four.steps[3], 300U);
-  EXPECT_LT(four.seconds, 0.99 * train(0.03, {}, 3).seconds);
-}
-
 TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
   setup.program.steps = 80;
   setup.program.resize = seconds(3);

@@ -15,7 +15,6 @@ from paceline._adapters import hub
 from paceline._adapters.decisions import Decisions
 from paceline._base import advice, watchdog
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
-from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._data.division import Iteration
 from paceline._data.generators import offset_seeds
@@ -25,11 +24,6 @@ from paceline._step.window import Window
 from paceline.errors import InvalidArgument
 
 LATE_VALIDATION = "the main worker has validated or saved at other steps than alone"
-
-# Steps in one message about costs. The worker sends again after a quarter of them, because a new coordinator lacks the
-# costs.
-_COST_STEPS = 64
-_MAX_COSTS = 1 << 16
 
 
 @dataclasses.dataclass
@@ -94,7 +88,6 @@ class Feeder:
         # Gets the loop's next epoch, and may name an earlier one.
         self.pass_epochs: Callable[[int], int] = lambda epoch: epoch
         self._start: tuple[int, int] | None = None  # Step and epoch with which this script has begun.
-        self._costs_sent = range(0)  # Steps that need no further message about costs.
         session.configure(phase=session.setup.phase._replace(lingers=True))
         if loader is not None:
             session.use_loader(loader, accumulation, keeps_iterations=is_manual, limit=limit)
@@ -167,9 +160,6 @@ class Feeder:
         self._is_ahead = False
         if isinstance(session.setup.order, Order) and session.progress.step == session.progress.epoch_start:
             session.setup.order.forget(session.progress.epoch)
-        if self.is_main:  # The run assigns the epoch's first steps before the workers have agreed on its order.
-            self._send_costs()
-        self._costs_sent = range(0)
         while not session.await_window() and session.cursor.is_behind:
             self._enter_epoch()
         self.before_window()
@@ -269,28 +259,12 @@ class Feeder:
                 return None
         if window is None:
             return None
-        if window.counts and window.step not in self._costs_sent:
-            self._send_costs()
         return self._shared_work(window) if self.is_shared else _own_work(window, batches)
 
     def _shared_work(self, window: Window) -> Work:
         batches = list(map(self.session.read, window.iterations))
         shares = [iteration.weight for iteration in window.iterations]
         return Work(window, window.iterations, batches, window.accumulation(self.session.setup), shares)
-
-    @clock.overhead
-    def _send_costs(self) -> None:
-        setup, progress = self.session.setup, self.session.progress
-        if not (setup.costs and isinstance(setup.order, Order)):
-            return
-        steps = min(_COST_STEPS, _MAX_COSTS * setup.grain // setup.division.units)
-        first = (progress.step - progress.epoch_start) * self.accumulation
-        batches = setup.order.batches(progress.epoch)[first : first + steps * self.accumulation]
-        grains = setup.division.batch_size // setup.grain
-        costs = [cost for cost in setup.costs.of_steps(batches, self.accumulation) for _ in range(grains)]
-        if costs and self.session.backend.replicates:  # A policy divides samples by their number.
-            self.session.backend.send_costs(progress.step - progress.run_start, costs)
-        self._costs_sent = range(progress.step, progress.step + steps // 4)
 
     def _enter_epoch(self) -> None:
         cursor = self.session.cursor

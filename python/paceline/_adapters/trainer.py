@@ -23,7 +23,6 @@ from paceline import _compat, _patches
 from paceline._adapters import hub, trainer_search
 from paceline._adapters.decisions import Decider, inside
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
-from paceline._adapters.trainer_costs import find_costs
 from paceline._adapters.trainer_counters import Counters
 from paceline._adapters.trainer_evaluation import SharedEvaluation
 from paceline._adapters.trainer_events import ARGUMENTS, Events
@@ -31,7 +30,7 @@ from paceline._adapters.trainer_role import Role
 from paceline._base import refusals, transfers, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
 from paceline._base.environment import Settings
-from paceline._data.order import Order, can_share, length_of
+from paceline._data.order import can_share, length_of
 from paceline._state.replica import Progress
 from paceline._step import telemetry
 from paceline._step.session import Session
@@ -394,11 +393,6 @@ class _Training:
                 session.configure(
                     division=dataclasses.replace(session.setup.division, batch_size=0, keeps_iterations=True)
                 )
-        if type(session.setup.order) is Order and not session.settings.policy:  # All workers have the same samples.
-            costs = find_costs(
-                inner, session.setup.division.batch_size, self._trainer.train_dataset, args.length_column_name
-            )
-            session.configure(costs=costs)
         if session.setup.run_batching:
             if args.max_steps > 0:
                 max_steps = args.max_steps

@@ -48,8 +48,7 @@ class Counters:
             with Generators().preserved():  # A collator may draw random masks.
                 self._of_step = self._count([self._whole(work, indices) for indices in batches])
         else:
-            size: Callable[[Sequence[int]], float] = costs.tokens if (costs := self._session.setup.costs) else len
-            scale = sum(map(size, batches)) / sum(size(one.indices) for one in work.iterations)
+            scale = sum(map(len, batches)) / sum(len(one.indices) for one in work.iterations)
             self._of_step = [count * scale for count in self._count(work.batches)]
 
     def end_window(self, work: Work) -> None:

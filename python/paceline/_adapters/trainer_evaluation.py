@@ -27,11 +27,11 @@ from typing import Any, TypeVar
 import torch
 from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 from transformers import Trainer
+from transformers.trainer_utils import RemoveColumnsCollator
 
 from paceline import _compat, _patches
 from paceline._adapters import evaluation_checks as checks
 from paceline._adapters.evaluation_schedule import Schedule
-from paceline._adapters.trainer_costs import borrowed_collator, find_costs
 from paceline._base import watchdog
 from paceline._base.clock import clock
 from paceline._base.process import logger
@@ -149,7 +149,7 @@ class SharedEvaluation:
             return
         one = window.iterations[number]
         if one.weight:
-            self._seconds.append((clock.total - before) / (one.weight * self._session.setup.relative_cost([one])))
+            self._seconds.append((clock.total - before) / one.weight)
 
     @clock.overhead
     def offer(self, window: Window) -> None:
@@ -207,11 +207,8 @@ class SharedEvaluation:
         batches = _batches(loader)
         if len(batches) <= 1:  # The main worker always computes the first batch.
             return None
-        source = trainer.eval_dataset if names[prefix] is None else trainer.eval_dataset[names[prefix]]
-        lengths = find_costs(loader, len(batches[0]), source, trainer.args.length_column_name)
-        costs = [len(batch) * (lengths.of_batch(batch) if lengths else 1.0) for batch in batches]
         self._count += 1
-        schedule = Schedule(costs, self._slowness(offers))
+        schedule = Schedule([len(batch) for batch in batches], self._slowness(offers))
         return _Lead(trainer, self._session, self._channel, schedule, self._count, prefix)
 
     def _usable_offers(self, step: int, prefix: str) -> dict[int, float]:
@@ -431,7 +428,7 @@ class _Helper:
             stack.enter_context(Generators().preserved())
             self._loader = self._loader or _inner(trainer.get_eval_dataloader(_data_sets(trainer)[prefix]))
             loader = copy.copy(self._loader)
-            vars(loader).update(collate_fn=stack.enter_context(borrowed_collator(loader)), persistent_workers=False)
+            vars(loader).update(collate_fn=stack.enter_context(_borrowed_collator(loader)), persistent_workers=False)
             stack.callback((reader := Reader(loader)).end_epoch)
             stack.callback(trainer.model.train, trainer.model.training)
             trainer.model.eval()
@@ -477,6 +474,16 @@ def _data_sets(trainer: Trainer) -> dict[str, str | None]:
 
 def _inner(loader: Any) -> Any:
     return getattr(loader, "base_dataloader", loader)  # Accelerate wraps PyTorch's loader.
+
+
+@contextlib.contextmanager
+def _borrowed_collator(loader: DataLoader[object]) -> Iterator[Any]:
+    """Yields a copy of the loader's collator. Afterwards the original draws as if the copy had not run."""
+    inner = outer = copy.copy(loader.collate_fn)
+    if isinstance(outer, RemoveColumnsCollator):
+        inner = outer.data_collator = copy.copy(outer.data_collator)
+    with Generators(inner).preserved():
+        yield outer
 
 
 def _batches(loader: object) -> list[list[int]]:

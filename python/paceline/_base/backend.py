@@ -345,9 +345,6 @@ class ReplicaBackend(_CommonBackend, Protocol):
     def send_calibrated(self, task: int, nanoseconds: int) -> None:
         """Answers a task of a calibration with its time, which is 0 if the task does not fit the batch."""
 
-    def send_costs(self, step: int, costs: Sequence[float]) -> None:
-        """Tells the run the relative cost of each `Enrollment.grain` positions, for full steps from this one on."""
-
     def send_evaluation(self, message: object) -> None:
         """Sends a tree for `state.pack` from the main worker to the other workers of synchronous steps, or back.
 

@@ -336,9 +336,6 @@ class LockstepBackend:
     def send_calibrated(self, task: int, nanoseconds: int) -> None:
         self._worker.send_calibrated(task, nanoseconds)
 
-    def send_costs(self, step: int, costs: Sequence[float]) -> None:
-        self._worker.send_costs(step, costs)
-
     def send_evaluation(self, message: object) -> None:
         self._worker.send_evaluation(self._pack(message))
 

@@ -427,16 +427,8 @@ class Cursor:
         if window.is_dry_run:
             return itertools.chain(own, *(later.iterations for later in self.audited.dry_runs[1:]))
         later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
-        steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._epoch_end(), later)
-        if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
-            steps = (
-                dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps
-            )
+        steps = itertools.takewhile(lambda upcoming: upcoming.step < self._epoch_end(), later)
         return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
-
-    def _is_divided_by_cost(self, window: Window) -> bool:
-        is_exact = window.assignment is not None and window.assignment.mode == "exact"
-        return is_exact and self._setup.costs is not None and all(one.weight == 1 for one in window.iterations)
 
     # ---- epochs ----
 

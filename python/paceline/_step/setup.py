@@ -15,8 +15,7 @@ from paceline._agreement.batching import Batching, ask_run
 from paceline._agreement.samples import UNSEEDED
 from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
-from paceline._data.costs import Costs
-from paceline._data.division import Division, Iteration
+from paceline._data.division import Division
 from paceline._data.order import Order, OwnDataOrder
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
@@ -82,7 +81,6 @@ class Setup:
     # Whether the script has gone on without a checkpoint that only the first machine has.
     lacks_checkpoint: bool = False
     division: Division = Division()  # Division of the run's batches.
-    costs: Costs | None = None  # None unless the samples have known, unequal lengths.
     cutter: Cutter = Cutter()
     can_cut: bool = False  # Whether the script can compute a part in several iterations.
     is_augmented: bool = False  # Whether a trial has shown random samples, also in a loader's processes.
@@ -145,14 +143,8 @@ class Setup:
         division = self.division
         return 1 if division.keeps_iterations or division.accumulation == 1 else max(1, division.batch_size)
 
-    def relative_cost(self, iterations: Sequence[Iteration]) -> float:
-        """Returns how long a position of these iterations takes, relative to an average one."""
-        return self.costs.of_iterations(iterations) if self.costs else 1.0
-
     def dummy_batch(self, epoch: int) -> Any:
         """Returns the indices of a batch whose result does not count, or None without a loader."""
-        if self.costs:
-            return self.costs.short_batch
         return self.order.any_batch(epoch) if self.order else None
 
     def with_loader(

@@ -127,8 +127,7 @@ class SetupDrawer {
     Program& program = setup_.program;
     program.multiple = std::gcd(program.units, 1 + rng_.below(program.units));
     program.can_add_dry_runs = setup_.cluster.seed % 3 == 0;
-    if (program.can_add_dry_runs && setup_.cluster.seed % 4 < 2)
-      program.effort = {.spread = 0.3, .reports_costs = true};
+    if (program.can_add_dry_runs && setup_.cluster.seed % 4 < 2) program.effort = {.spread = 0.3};
   }
 
   void draw_workers() {

@@ -40,10 +40,10 @@ Program draw_fleet_program(Rng& rng) {
   program.effort = {.cold = log_uniform(rng, 0.1, 5),
                     .per_pass = program.grain > 1 ? 0.3 * rng.unit() : 0,
                     .spread = rng.chance(1, 2) ? 0.6 * rng.unit() : 0,
-                    .reports_costs = program.grain > 1 && !rng.chance(1, 4),
-                    .evaluation = 0.1 * rng.unit() * static_cast<double>(period),
-                    .reading = 1 + rng.unit(),
                     .dummy = 2};
+  if (program.grain > 1) rng.chance(1, 4);  // Without it, each known seed would give another fleet.
+  program.effort.evaluation = 0.1 * rng.unit() * static_cast<double>(period);
+  program.effort.reading = 1 + rng.unit();
   return program;
 }
 
@@ -209,7 +209,6 @@ Setup draw_long_fleet(std::uint64_t seed) {
     program.grain = 1;
     program.has_single_samples = true;
     program.effort.per_pass = 0;
-    program.effort.reports_costs = false;
     program.effort.dummy = 1;
   }
   const double fastest = pass_seconds(cluster.speeds[teams_of(fleet).front().front()], 1);

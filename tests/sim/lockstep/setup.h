@@ -31,10 +31,9 @@ struct Hang {
 
 // What makes the passes of real scripts unequal. Times are in steps of the worker itself.
 struct Effort {
-  double cold = 0;      // Extra time of a process's first pass.
-  double per_pass = 0;  // Share of a micro-batch's time that even its smallest slice takes.
-  double spread = 0;    // Standard deviation of the logarithm of a micro-batch's cost.
-  bool reports_costs = false;
+  double cold = 0;          // Extra time of a process's first pass.
+  double per_pass = 0;      // Share of a micro-batch's time that even its smallest slice takes.
+  double spread = 0;        // Standard deviation of the logarithm of a micro-batch's cost.
   double evaluation = 0;    // Time of a validation. In a script's own loop, all workers validate.
   double reading = 1;       // Time of an audit's reading, relative to a real pass.
   std::uint64_t dummy = 0;  // Positions in the pass of a worker without a part.

@@ -113,7 +113,6 @@ bool TestScript::ask() {
   const std::uint64_t sync = sync_step();
   const auto is_due = [&] { return sync > 0 && worker_.script().position.step >= sync; };
   if (is_due()) return go(&TestScript::validate);
-  send_costs();
   const Action action = worker_.loop().next(loop_.epoch, until, sync);
   if (action == Action::Return && is_due()) return go(&TestScript::validate);
   if (action == Action::Train) return take_assignment();
@@ -129,18 +128,6 @@ bool TestScript::ask() {
   if (options_.id.value == 0 && !is_over) listener_.missed(cat("the end of epoch ", loop_.epoch));
   return go(is_over ? &TestScript::finish : &TestScript::end_epoch,
             program_.copy + (is_over ? Duration{} : evaluation()));
-}
-
-void TestScript::send_costs() {
-  constexpr std::uint64_t kStepsAhead = 32;
-  protocol::Costs costs{worker_.script().position.step};
-  if (!program_.effort.reports_costs || costs.step + kStepsAhead / 2 < costs_until_) return;
-  costs_until_ = costs.step + kStepsAhead;
-  const double count = static_cast<double>(program_.units) / static_cast<double>(program_.grain);
-  for (std::uint64_t at = costs.step * program_.units; at < costs_until_ * program_.units;
-       at += program_.grain)
-    costs.micro_batches.push_back(static_cast<float>(count * program_.work({at, program_.grain})));
-  worker_.link().share_costs(std::move(costs));
 }
 
 Duration TestScript::own_steps(double count) const {

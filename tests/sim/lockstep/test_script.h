@@ -74,7 +74,6 @@ class TestScript final : public Script {
   Duration own_steps(double count) const;
   Duration warm_up();
   Duration evaluation() const;
-  void send_costs();
   void send_answers();
   std::uint64_t sync_step() const;
   bool after_validation(State next);
@@ -100,7 +99,6 @@ class TestScript final : public Script {
   std::set<std::uint64_t> sizes_;
   std::shared_ptr<std::vector<double>> sum_;  // Null unless the open exchange is a collective.
   std::uint64_t group_ = 0;                   // The group that it has joined.
-  std::uint64_t costs_until_ = 0;             // First step whose costs it has not sent.
   Duration readings_{};                       // Their time in the open step.
   bool is_warm_ = false;
   bool has_ended_ = false;

@@ -18,7 +18,7 @@ struct Wait {
   bool is_in_step = false;  // Going on aborts the step.
   double merge_bytes = 0;   // Size of all messages of the awaited merge, if there is one.
   std::optional<double> audit_seconds = {};  // Set in an AuditStep.
-  std::map<WorkerId, double> loads = {};     // Positions in the step, each counted with its cost.
+  std::map<WorkerId, double> loads = {};     // Positions in the step.
   double regroup_seconds = 0;                // Time to form the group that going on would end.
   bool operator==(const Wait&) const = default;
 };

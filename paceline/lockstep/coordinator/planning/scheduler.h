@@ -49,9 +49,6 @@ class Scheduler {
     dry_runs_.take(worker, projection);
   }
   void take(WorkerId worker, const protocol::Calibrated& pass) { dry_runs_.take(worker, pass); }
-  void take(WorkerId worker, const protocol::Costs& costs) {
-    if (worker == run_.roster.main()) job_.costs.take(costs, run_.progress.step());
-  }
   void take_stray_update() { follow(audits_.take_stray_update()); }
   void review_audit() { follow(audits_.review()); }
   void learn(const ClosedRound& closed);

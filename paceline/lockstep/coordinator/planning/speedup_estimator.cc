@@ -71,7 +71,6 @@ void SpeedupEstimator::update(const PlannerInput& planner_input, std::span<const
     const double hidden = merges(closed.mode) ? script.round : 0;  // A merge overlaps the round.
     exchange_ += script.overhead + std::max(0.0, closed.exchange_seconds.value_or(0) - hidden);
   }
-  extra_cost_ += closed.extra_cost;
   publish();
   if (!is_typical || !seconds_alone(planner_input, workers)) return;
   sums_ = sums();
@@ -145,7 +144,7 @@ void SpeedupEstimator::publish() {
   for (const auto& [worker, script] : scripts_)
     warm_up = std::max(warm_up, script.speed * script.warm_up);
   const Sums all = sums();
-  const double alone = warm_up + whole_seconds() + whole_ * extra_cost_ + all.side();
+  const double alone = warm_up + whole_seconds() + all.side();
   const double share = all.ideal_steps / all.steps;
   const Span start = start_.value_or(Span{steps(), times.run - earlier_.run});
   times.steps = batches();

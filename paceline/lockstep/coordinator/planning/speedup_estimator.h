@@ -71,9 +71,8 @@ class SpeedupEstimator {
   WorkerId fastest_{};
   std::optional<WorkerId> timed_;  // The source of `whole_`.
   double whole_ = 0;               // 0: no whole step is timed
-  double extra_cost_ = 0;  // Steps by which the samples so far have cost more than average ones.
-  double possible_ = 1;    // Sum of the speeds.
-  Span settled_;           // Steps whose time alone no later measurement changes.
+  double possible_ = 1;            // Sum of the speeds.
+  Span settled_;                   // Steps whose time alone no later measurement changes.
   Sums sums_;
   std::optional<Span> start_;  // The run until the end of its first shared or regular round.
   double exchange_ = 0;

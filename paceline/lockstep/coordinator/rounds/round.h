@@ -19,7 +19,6 @@ struct Round {
   enum class State : std::uint8_t { Working, Finished, Dropped, Late };
   struct Share {
     std::vector<protocol::Part> parts;
-    std::uint64_t planned = 0;  // Its share in the plan, if the parts were assigned by cost.
     State state = State::Working;
     bool has_begun = false;
     Time began{};  // Earliest start of its work on the open exchange.

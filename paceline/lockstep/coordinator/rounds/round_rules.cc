@@ -95,7 +95,7 @@ class GradientRules final : public RoundRules {
     for (const auto& [worker, share] : round.shares) {
       if (share.state != Round::State::Working) continue;
       for (const protocol::Part& part : share.parts)
-        wait.loads[worker] += part.cost * static_cast<double>(part.range.count);
+        wait.loads[worker] += static_cast<double>(part.range.count);
       const auto vector = round.exchange.vectors.find(worker);
       if (vector == round.exchange.vectors.end() ||
           run_.liveness.is_quiet(worker, round.layout.size() * sizeof(float))) {

@@ -25,10 +25,9 @@ struct ClosedRound {
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   // The work that other workers have done in place of the main worker, for the time budget.
   struct {
-    double positions = 0;  // Each counts with its cost.
-    double steps = 0;      // Steps in which the main worker has had no part.
+    double positions = 0;
+    double steps = 0;  // Steps in which the main worker has had no part.
   } others = {};
-  double extra_cost = 0;  // Steps by which its samples have cost more than average ones.
 };
 
 // The parts that carry out rounds. They outlive a change of mode.

@@ -10,25 +10,13 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// Scales the report's times to a part of `units` positions. Parts that are assigned by cost have
-// another size in each step, but the step timer needs several measurements of one size.
-protocol::Report scaled_to(std::uint64_t units, protocol::Report report) {
-  if (units == 0 || report.units == 0) return report;
-  report.step_nanoseconds = report.step_nanoseconds / report.units * units;
-  report.round_nanoseconds = report.step_nanoseconds;
-  report.units = units;
-  return report;
-}
-
-void count_work(const Round& round, WorkerId main, std::uint64_t units, ClosedRound& closed) {
+void count_work(const Round& round, WorkerId main, ClosedRound& closed) {
   std::map<std::uint64_t, bool> has_main;  // by step
   for (const auto& [worker, share] : round.shares) {
     if (share.state != Round::State::Finished) continue;
     for (const protocol::Part& part : share.parts) {
-      const auto count = static_cast<double>(part.range.count);
       has_main[part.step] |= worker == main;
-      if (worker != main) closed.others.positions += count * part.cost;
-      closed.extra_cost += count * (part.cost - 1) / static_cast<double>(units);
+      if (worker != main) closed.others.positions += static_cast<double>(part.range.count);
     }
   }
   for (const auto& [step, is_there] : has_main) closed.others.steps += is_there ? 0 : 1;
@@ -77,11 +65,8 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
 }
 
 void Rounds::send(Round& round) {
-  for (auto& [worker, share] : round.shares) {
-    for (protocol::Part& part : share.parts) {
-      add(round.assign.covers, part.range);
-      part.cost = static_cast<float>(parts_.job.costs.mean(part.range));
-    }
+  for (const auto& [worker, share] : round.shares) {
+    for (const protocol::Part& part : share.parts) add(round.assign.covers, part.range);
   }
   for (auto& [worker, share] : round.shares) {
     protocol::Assign own = round.assign;
@@ -190,7 +175,7 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   if (traits_.is_one_step && report.position.weights != expected) drop_skipper(worker, round);
   const std::uint64_t steps = rules_->finished(worker, round, report);
   // The overhead of an audit's step includes its readings.
-  run_.step_times.observe(worker, scaled_to(share.planned, report), steps,
+  run_.step_times.observe(worker, report, steps,
                           round.audit ? Traffic::Nothing : traffic_of(round.assign.mode));
   run_.metrics.count_round(worker, steps, step_seconds_of(report), share.parts);
 }
@@ -306,7 +291,7 @@ ClosedRound Rounds::close(Round& round) {
   closed.is_audit = round.audit.has_value();
   if (round.audit && round.audit->shares.size() == 1)
     closed.trainer = round.audit->shares.begin()->first;
-  count_work(round, run_.roster.main(), parts_.job.script.units, closed);
+  count_work(round, run_.roster.main(), closed);
   std::vector<GradientGuard::Push> gradients;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {

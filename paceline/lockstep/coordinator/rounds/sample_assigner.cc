@@ -56,7 +56,6 @@ void SampleAssigner::take_steps(Round& round, std::uint64_t until) {
 void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
   take_steps(round, until);
   if (round.assign.is_extra) return assign_backlog(round);
-  if (assign_by_cost(round)) return;
   for (std::uint64_t step = round.assign.step; step < step_; ++step) {
     const bool is_audit = round.audit && step == round.assign.step;
     std::uint64_t begin = step * units_;
@@ -68,36 +67,6 @@ void SampleAssigner::split_batches(Round& round, std::uint64_t until) {
         add_backlog(share, step, std::min(count, capacity - std::min(capacity, count)));
     }
   }
-}
-
-// Like the planner, this counts the copying of the gradient, which a slow worker also does slowly.
-std::optional<sync::StepTime> SampleAssigner::expected_time(WorkerId worker) const {
-  Candidate own = run_.step_times.describe(worker, batch_);
-  if (!own.time) return own.bound;
-  return sync::StepTime{own.time->fixed + own.overheads[Traffic::Gradients], own.time->per_sample};
-}
-
-bool SampleAssigner::assign_by_cost(Round& round) {
-  if (job_.plan.mode != protocol::Mode::Exact || round.audit || !backlog_.empty() ||
-      !batch_.allows(batch_.grain))
-    return false;
-  std::vector<sync::StepTime> times;
-  std::vector<std::uint64_t> shares;
-  for (const auto& [worker, share] : job_.plan.shares) {
-    const std::optional<sync::StepTime> time = expected_time(worker);
-    if (!time || run_.roster.at(worker).script.capacity < units_) return false;
-    times.push_back(*time);
-    shares.push_back(share);
-  }
-  const auto parts = job_.costs.divide(round.assign.step, times, shares);
-  if (!parts) return false;
-  auto own = parts->begin();
-  for (const auto& [worker, planned] : job_.plan.shares) {
-    Round::Share& share = round.shares[worker];
-    share.planned = planned;
-    for (const protocol::Range range : *own++) share.parts.push_back({round.assign.step, range});
-  }
-  return true;
 }
 
 // An extra step must make progress. If the backlog's first range fits no share and cannot be cut,

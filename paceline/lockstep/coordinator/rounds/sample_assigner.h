@@ -26,8 +26,6 @@ class SampleAssigner {
 
  private:
   void take_steps(Round& round, std::uint64_t until);
-  std::optional<sync::StepTime> expected_time(WorkerId worker) const;
-  bool assign_by_cost(Round& round);  // Returns false if the step needs the plan's shares.
   void assign_backlog(Round& round);
   protocol::Range backlog_front() const;
   void add_backlog(Round::Share& share, std::uint64_t step, std::uint64_t max_count);

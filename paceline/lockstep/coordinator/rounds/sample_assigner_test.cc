@@ -16,7 +16,7 @@ TEST_F(SampleAssignerTest, AssignsEachMissingPositionOnce) {
     Round round;
     assigner.split_batches(round, 4);
     for (const auto& [worker, share] : round.shares) {
-      for (const auto& [step, range, cost] : share.parts) {
+      for (const auto& [step, range] : share.parts) {
         for (std::uint64_t k = 0; k < range.count; ++k) ++assigned.at(range.begin + k);
       }
     }

@@ -33,9 +33,7 @@ UserChoices choices_of(const Options& options, const protocol::Enroll& script) {
 }
 
 Job::Job(const protocol::Enroll& first, const RunState& run)
-    : script(first), planner_input(planner_input_of(run.options, first, run.progress.rule())) {
-  planner_input.costs = &costs;
-}
+    : script(first), planner_input(planner_input_of(run.options, first, run.progress.rule())) {}
 
 void RunState::move_to(const protocol::Position& position) {
   progress.move_to(position, out.now());

@@ -14,7 +14,6 @@
 #include "paceline/lockstep/coordinator/state/metrics.h"
 #include "paceline/lockstep/coordinator/state/progress.h"
 #include "paceline/lockstep/coordinator/state/step_times.h"
-#include "paceline/lockstep/planner/sample_costs.h"
 #include "paceline/lockstep/planner/time_budget.h"
 
 namespace paceline::core::lockstep {
@@ -85,7 +84,6 @@ struct RunState {
 // What one phase of the script trains, and how. Only the Scheduler changes it.
 struct Job {
   Job(const protocol::Enroll& first, const RunState& run);
-  Job(const Job&) = delete;  // Its planner input refers to its costs.
 
   // Returns the first step before which the script may end, or 0 if it may end anywhere.
   std::uint64_t next_end(const Loop& loop) const {
@@ -101,7 +99,6 @@ struct Job {
   PlannerInput planner_input;
   Plan plan;
   TimeBudget budget;
-  SampleCosts costs{script.units, script.grain};
 };
 
 }  // namespace paceline::core::lockstep

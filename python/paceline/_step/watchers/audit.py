@@ -262,7 +262,7 @@ class Auditor(Watcher):
         self._close_window()
         if began is None or window.task is None:
             return
-        nanoseconds = round(1e9 * (self._script_seconds() - began) / self._setup.relative_cost(window.iterations))
+        nanoseconds = round(1e9 * (self._script_seconds() - began))
         assert self._backend.replicates
         if reading:
             result = reading.result
