@@ -12,7 +12,6 @@
 #include "paceline/launch/hosting.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/partitions.h"
-#include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/script_command.h"
 #include "paceline/os/interfaces.h"
@@ -106,16 +105,12 @@ int cmd_run_on(launch::RunArgs args, const std::vector<std::string>& words) {
          cat("type: paceline train ", launch::quoted(file)), file},
         false);
   }
-  if (!args.policy_words.is_given) {  // The user has typed this command, and no launcher.
-    launch::warn_of_late_options(args.script);
-    args.policy_words.value = launch::policy_words(args, words);
+  if (!args.on.empty()) {
+    return start_launcher(args, {{"runs", launch::runs_folder(args)}}, launch::script_words(args),
+                          options_of_run(args, words));
   }
-  if (args.on.empty()) return cmd_run(args);
-  std::vector<std::string> options = options_of_run(args, words);
-  if (!args.policy_words.is_given)
-    options.push_back(cat("--policy-words=", args.policy_words.value));
-  return start_launcher(args, {{"runs", launch::runs_folder(args)}}, launch::script_words(args),
-                        options);
+  launch::warn_of_late_options(args.script);  // With --on, the first host's command does this.
+  return cmd_run(args);
 }
 
 int cmd_doctor_on(const DoctorArgs& args) {

@@ -279,7 +279,6 @@ std::vector<Option> run_options(launch::RunArgs& args) {
        shared.step_floor,
        set_option(args.set),
        verbose_option(args.verbose)});
-  options.push_back({.name = "--policy-words[=TEXT]", .target = &args.policy_words});
   return options;
 }
 

@@ -280,7 +280,6 @@ struct LockstepStats {
   AuditStats audits = {};
   bool has_sliced = false;  // A worker has had less than one of the script's batches.
   std::uint64_t collective_exchanges = 0;  // Committed all-reduces of torch.distributed.
-  bool advises_policy = false;  // The batch cannot be divided, and ElasticBSP would help.
   bool operator==(const LockstepStats&) const = default;
 };
 

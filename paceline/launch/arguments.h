@@ -72,9 +72,6 @@ struct RunArgs : ScriptArgs, OpenArgs {
   std::string job;
   std::string on;
   SshArgs ssh;
-  // Result of policy_words() for the command that the user has typed. A launcher passes it on to
-  // the command that it starts. It is empty if the user has called a Python function.
-  OptionalValue policy_words;
 };
 // `train` has the launchers of `run`, and no script.
 struct TrainArgs : RunArgs {

@@ -18,7 +18,6 @@
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/own_data.h"
 #include "paceline/launch/partitions.h"
-#include "paceline/launch/policy_advice.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/resuming.h"
 #include "paceline/launch/script_files.h"
@@ -223,16 +222,12 @@ HostResult run_agent(Hosting& hosting, const store::RunFolder& folder, const Ses
   const std::string address = is_first ? "" : hosting.admission->address;
   double unjudged_rate = is_first ? 0 : hosting.admission->link.bytes_per_second;
   bool led = is_first;
-  bool may_advise = is_first;
   const auto on_frame = [&](const report::Frame& frame) {
     monitor.add(frame);
     const bool leads = is_leader_in(frame.status, self);
     if (!std::exchange(led, leads) && leads) store::take_latest(hosting.config.run.dir, folder);
     if (is_first || leads) monitor.add_to_tensorboard(frame);
     if (is_first || leads || !hosting.shares_output) show_status(frame.status);
-    const std::string options = report::advised_options(frame.status);
-    if (!options.empty() && std::exchange(may_advise, false))
-      notify(policy_advice(options, hosting.policy_words));
     const double parameters = report::number(frame.status, "parameter_count").value_or(0);
     if (unjudged_rate > 0 && parameters > 0)
       warn_of_a_slow_link(address, std::exchange(unjudged_rate, 0), parameters);

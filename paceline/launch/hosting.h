@@ -41,7 +41,6 @@ struct Hosting {
   bool is_scheduled = false;   // See core::agent::Options.
   bool shares_output = false;  // The scheduler merges it with that of another process.
   std::set<std::string> compared_machines = {};  // See Election.
-  std::string policy_words = {};                 // See RunArgs.
 };
 // Calls `plan` under supervised_with_terminal(). Then it makes the run's folder, runs the agent to
 // its end, and tells the user the result. Returns the exit code.

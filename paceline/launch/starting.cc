@@ -207,7 +207,6 @@ Result<Hosting> plan_start(RunArgs args, JobScheduler scheduler, const FindWorkl
   if (!hosting) return hosting;
   hosting->page = page.value_or("");
   hosting->verbose = args.verbose;
-  hosting->policy_words = args.policy_words.value;
   hosting->compared_machines = election.machines;
   hosting->is_scheduled = scheduler.size > 1 || is_replaced_singly(args, scheduler);
   hosting->shares_output = scheduler.name == "torchrun" ? scheduler.local > 0 : scheduler.size > 1;

@@ -499,7 +499,6 @@ struct Finding {
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
     EachBatch,   // The script needs PartRule::exchanges_each_batch.
-    NoServers,   // The parameter server cannot run the script. The text says why, and what helps.
     MinPart,     // A part must have at least `number` positions.
   };
   Effect effect = Effect::Note;

@@ -400,14 +400,6 @@ void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
     explain("doubt:", reason.kind, reason.text);
 }
 
-// The parameter server makes no audits, so the user must tell it to keep the batches whole.
-Json policy_advice_json(const store::RunSpec& config, const core::RunStats& stats) {
-  if (!stats.lockstep || !stats.lockstep->advises_policy) return nullptr;
-  const bool is_off = config.sync.split_batches == store::SplitBatches::Off;
-  return {{"sync", "elastic_bsp"},
-          {"split_batches", is_off || stats.lockstep->rule.multiple > 1 ? "off" : "auto"}};
-}
-
 Json difference_json(const core::Difference& difference) {
   return {{"kind", difference.kind}, {"text", difference.text}};
 }
@@ -465,7 +457,6 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["lateness"] = lockstep || std::ranges::any_of(stats.workers, was_late)
                         ? list_of(stats.workers, lateness_json)
                         : Json();
-  out["policy_advice"] = policy_advice_json(config, stats);
   out["alerts"] = alerts_json(stats);
   return out;
 }
@@ -509,14 +500,6 @@ std::vector<std::string> remark_lines(const Json& training) {
     lines.push_back(cat("unchecked: ", printable(text(reason, "text"))));
   std::erase(lines, "");
   return lines;
-}
-
-// Users paste these options into a shell, so they contain no text that another host has sent.
-std::string advised_options(const Json& training) {
-  const Json& advice = field(training, "policy_advice");
-  if (!advice.is_object()) return {};
-  const bool is_off = text(advice, "split_batches") == "off";
-  return cat("--sync elastic_bsp", is_off ? " --split-batches off" : "");
 }
 
 std::vector<std::string> alert_lines(const Json& training) {

@@ -70,8 +70,6 @@ double transferred_bytes(const Json& training);  // Pushes and pulls together.
 std::string saved_bytes_text(const Json& training);
 // Returns sentences on the stalls in these fields, and on why a run in lockstep is not exact.
 std::vector<std::string> remark_lines(const Json& training);
-// Returns the options of `paceline run` for the field `policy_advice`, or an empty text.
-std::string advised_options(const Json& training);
 // Returns a sentence for each alert in these fields.
 std::vector<std::string> alert_lines(const Json& training);
 

@@ -222,10 +222,7 @@ class Effect(enum.IntEnum):
     EACH_BATCH = 7
     """The script needs `PartRule.exchanges_each_batch`."""
 
-    NO_SERVERS = 8
-    """The parameter server cannot run the script. The text says why."""
-
-    MIN_PART = 9
+    MIN_PART = 8
     """A part must have at least `number` positions."""
 
 class Position:

@@ -87,7 +87,7 @@ def notebook_launcher(
         folder = pathlib.Path(name)
         _write_call(folder, function, args)
         workers = [] if num_processes is None else ["-np", str(num_processes)]
-        exit_code, tail = _run(["run", "--policy-words", *workers, *options, "-m", "paceline.notebook", name])
+        exit_code, tail = _run(["run", *workers, *options, "-m", "paceline.notebook", name])
         if exit_code == 0:
             return cast("_T | None", _read_result(folder))
         why = (folder / "error").read_text() if (folder / "error").exists() else tail

@@ -106,7 +106,7 @@ class Trainer:
         pickled = base64.b64encode(cloudpickle.dumps((train_fn, () if config is None else (config,)))).decode()
         self._script = f"import paceline.ray\n\npaceline.ray.call({pickled!r})\n"
         self._resources = dict(resources or {"CPU": 1})
-        self._options = [f"--set=cluster.restarts={max_failures}", "--policy-words", *options]
+        self._options = [f"--set=cluster.restarts={max_failures}", *options]
         self._filesystem, self._storage = storage_filesystem, os.fspath(storage_path)
         if storage_filesystem is None:
             is_uri = ":" in self._storage.partition("/")[0]

@@ -2,7 +2,6 @@
 
 import json
 import runpy
-import shlex
 import sys
 
 import pytest
@@ -168,13 +167,13 @@ def test_workers_share_the_whole_batches_of_a_step_also_after_a_death(tmp_path):
 
 
 @pytest.mark.full
-def test_a_batch_that_must_stay_whole_trains_alone_and_the_printed_command_works(tmp_path):
+def test_a_batch_that_must_stay_whole_trains_alone_and_the_hint_works(tmp_path):
     (tmp_path / "train.py").write_text(CONTRASTIVE)
     done = run_script("train.py", options=["-n", 2, "--merge", "--step-floor-ms", 30, *NO_TAKEOVER], cwd=tmp_path)
     assert done.returncode == 0 and "trains alone, because its batch cannot be divided" in done.stderr, done.stderr
-    (command,) = (line for line in done.stderr.splitlines() if line.startswith("    paceline run "))
-    assert "--sync elastic_bsp --split-batches off " in command
-    _, summary, _ = run(tmp_path, CONTRASTIVE, engine=shlex.split(command)[2:-1])
+    hint = "--sync elastic_bsp --split-batches off"
+    assert hint in done.stderr
+    _, summary, _ = run(tmp_path, CONTRASTIVE, "-n", 2, "--step-floor-ms", 30, *NO_TAKEOVER, engine=hint.split())
     assert summary["policy"] == "elastic_bsp" and summary["workers"] == 2
 
 

@@ -2,7 +2,6 @@
 
 #include <utility>
 
-#include "paceline/algo/compression/quantizer.h"
 #include "paceline/base/check.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
@@ -127,61 +126,6 @@ std::optional<Plan> choose_together(const PlannerInput& input,
   Estimator estimator(input, candidates);
   estimator.participation = Participation::Punctual;
   return best_plan(estimator, {});
-}
-
-std::optional<double> gain_of_merging(PlannerInput input, std::span<const Candidate> candidates,
-                                      const Plan& current) {
-  // Merges learn less from each step, so they must be much faster.
-  constexpr double kMinOverExact = 1.4;
-  constexpr double kMinOverUnused = 1.1;
-  constexpr double kMinGain = 1.2;
-  if (!input.user.could_merge() || !seconds_alone(input, candidates)) return std::nullopt;
-  // The estimate describes a run that has finished its transfers and trials.
-  Candidates workers(candidates.begin(), candidates.end());
-  for (Candidate& worker : workers) {
-    worker.has_weights = true;
-    worker.is_on_trial = false;
-  }
-  input.user.merges = true;
-  input.user.compression = Compression::Sparse;
-  const Estimator estimator(input, workers);
-  const std::optional<Plan> merging = best_plan(estimator, {});
-  if (!merging || !merges(merging->mode) || !estimator.is_remote(*merging)) return std::nullopt;
-  const Plan exact = timed(estimator, {.mode = Mode::Exact, .shares = merging->shares});
-  // Exact steps may seem to gain a little, but too little for the time budget. The run then trains
-  // alone, and the exchange need only be a part of the cause.
-  const double min_over_exact = current.shares.size() > 1 ? kMinOverExact : kMinOverUnused;
-  const bool is_link_slow = exact.step_seconds >= min_over_exact * merging->step_seconds;
-  const bool learns_sooner = CostModel::of(Mode::Local, estimator)->score(*merging) > 1;
-  const double gain = current.step_seconds / merging->step_seconds;
-  return is_link_slow && learns_sooner && gain >= kMinGain ? std::optional(gain) : std::nullopt;
-}
-
-// Each remote step waits for a quantized push and pull, and all of them share the servers' link.
-bool links_allow_policy(const PlannerInput& input, std::span<const Candidate> candidates) {
-  constexpr double kClearGain = 1.1;
-  // Time to copy, quantize and apply one byte of the model, on both hosts together.
-  constexpr double kHostSecondsPerByte = 2e-9;
-  const std::optional<double> alone = seconds_alone(input, candidates);
-  if (!alone || std::ranges::count(candidates, false, &Candidate::is_remote) > 1) return true;
-  const auto trained = static_cast<std::size_t>(input.float32_bytes - input.lossless_bytes);
-  const double bytes =
-      input.lossless_bytes + static_cast<double>(compression::quantized_size(
-                                 compression::kDefaultQuantization, trained / sizeof(float)));
-  const double host_seconds = kHostSecondsPerByte * input.float32_bytes;
-  double local_rate = 0;  // Batches per second, like the next two.
-  double remote_rate = 0;
-  double link_limit = 0;
-  for (const Candidate& worker : candidates) {
-    const double step = worker.time ? worker.time->of(input.batch.samples) : *alone;
-    if (worker.is_remote) {
-      remote_rate += 1 / (step + host_seconds + worker.link.seconds(2 * bytes));
-      link_limit = std::max(link_limit, 1 / (bytes * worker.link.seconds_per_byte));
-    } else {
-      local_rate += 1 / (step + host_seconds / 2);
-    }
-  }
-  return *alone * (local_rate + std::min(remote_rate, link_limit)) > kClearGain;
 }
 
 std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,

@@ -19,17 +19,15 @@ std::optional<Plan> choose(const PlannerInput& input, std::span<const Candidate>
 std::optional<Plan> choose_together(const PlannerInput& input,
                                     std::span<const Candidate> candidates);
 
-// Returns how many times as fast as `current` the steps would be with --merge. Returns null unless
-// the links are too slow for synchronous steps, and merges would clearly help.
-std::optional<double> gain_of_merging(PlannerInput input, std::span<const Candidate> candidates,
-                                      const Plan& current);
-
-// Says whether the links let whole batches under ElasticBSP clearly beat the fastest worker alone.
-bool links_allow_policy(const PlannerInput& input, std::span<const Candidate> candidates);
-
 // The text of explain() if one worker trains alone because of the network.
 inline constexpr std::string_view kNetworkObstacle =
     "a larger batch or a faster network would help";
+
+// The hint if workers are idle because the batch cannot be divided. The parameter server makes no
+// audits, so the user must tell it to keep the batches whole.
+inline constexpr std::string_view kWholeBatchHint =
+    "To use all workers, accumulate gradients, or try --sync elastic_bsp --split-batches off. Both "
+    "change the training";
 
 // Says in one sentence what the plan is, and why. `candidates` include those that are idle.
 std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,

@@ -25,7 +25,6 @@ struct Choice : ::testing::Test {
                        .has_optimizer = true});
   }
   Plan chosen(const Plan& current = {}) { return choose(input, workers, current).value(); }
-  std::optional<double> gain() { return gain_of_merging(input, workers, chosen()); }
   std::string reason() { return explain(input, workers, chosen()); }
   static std::vector<std::uint64_t> shares_of(const Plan& plan) {
     std::vector<std::uint64_t> shares;
@@ -42,15 +41,6 @@ TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerIsIdle) {
   EXPECT_EQ(chosen().mode, Mode::Exact);
   EXPECT_THAT(shares_of(chosen()), ElementsAre(5, 5, 5, 1));
   EXPECT_THAT(reason(), HasSubstr("worker 4 is idle"));
-}
-
-TEST_F(Choice, APolicyNeedsALinkThatCarriesItsQuantizedSteps) {
-  add(1);
-  add(1, 0, 2);
-  EXPECT_FALSE(links_allow_policy(input, workers));
-  workers.pop_back();
-  add(1, 0, 20);  // Too slow for float32.
-  EXPECT_TRUE(links_allow_policy(input, workers));
 }
 
 TEST_F(Choice, SlowerLinksGiveFewerBitsAndThenRarerMerges) {
@@ -83,31 +73,10 @@ TEST_F(Choice, ModelsOfRealSizeMergeAtEveryStep) {
   }
 }
 
-TEST_F(Choice, AdvisedMergesAreMuchFasterThanExactStepsWithTheirOverlap) {
-  add(0.04);
-  add(0.04, 0, 500);  // A gradient takes 1.7 s, beside half a step of 2 s.
-  input.float32_bytes = 100e6;
-  EXPECT_FALSE(gain());
-  const Plan alone{.shares = {{workers[0].id, 16}}, .step_seconds = 4};
-  EXPECT_TRUE(gain_of_merging(input, workers, alone)) << "the budget has refused exact steps";
-  input.first_share = 0.8;  // An embedding's gradient cannot overlap.
-  EXPECT_EQ(chosen().mode, Mode::Exact);
-  EXPECT_GT(gain(), 1.4);
-}
-
-TEST_F(Choice, MergesAreAdvisedOnlyIfTheyArePossibleAndHelp) {
+TEST_F(Choice, TheReasonForASlowLinkNamesMerges) {
   add(1);
   add(1, 0, 20);
-  EXPECT_THAT(reason(), HasSubstr("a faster network would help"));
-  EXPECT_NEAR(gain().value_or(0), 1.9, 0.1);
-  for (const UserChoices& user :
-       std::vector<UserChoices>{{.forces_sharing = true}, {.is_exact = true}}) {
-    input.user = user;
-    EXPECT_FALSE(gain());
-  }
-  input.user = {};
-  workers[1].link.seconds_per_byte *= 1000;
-  EXPECT_FALSE(gain());
+  EXPECT_THAT(reason(), HasSubstr("a faster network would help. Or try --merge"));
 }
 
 TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {

@@ -201,7 +201,8 @@ class AloneModel final : public CostModel {
     if (gradients.step_seconds(*plan) * kNewWorkers < estimator_.alone)
       return refusal_text(Refusal::FewSteps);
     return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
-               " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle);
+               " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle,
+               ". Or try --merge, which sends less, but changes the result");
   }
 };
 

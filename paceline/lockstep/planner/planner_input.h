@@ -90,14 +90,13 @@ enum class Participation : std::uint8_t {
 };
 
 struct UserChoices {
-  bool merges = false;  // Local SGD instead of synchronous steps. It requires could_merge().
+  bool merges = false;                            // Local SGD instead of synchronous steps.
   std::optional<std::uint64_t> merge_steps = {};  // Only the simulator fixes this interval.
   bool forces_sharing = false;  // All workers share synchronous steps, even if that is slower.
   bool must_split = false;      // All workers get slices of a batch, whatever an audit finds.
   bool is_exact = false;        // The user allows nothing that changes the result.
   std::optional<Compression> compression = {};  // If unset, the planner chooses.
 
-  bool could_merge() const { return !is_exact && !forces_sharing; }
   Participation participation() const {
     if (merges) return Participation::Punctual;
     return forces_sharing || must_split ? Participation::All : Participation::Useful;

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/lockstep/planner/choice.h"
 #include "paceline/report/summary.h"
 
 namespace paceline::report {
@@ -40,10 +41,8 @@ std::string advice_on_waiting(const Json& status) {
     all += seconds_in(worker, "waiting");
     if (field(worker, "idle") == true) idle += seconds_in(worker, "waiting");
   }
-  if (field(status, "policy_advice").is_object()) {
-    return cat(", because the batch cannot be divided: `", advised_options(status),
-               "` would give them work, but changes the training");
-  }
+  if (text(status, "reason").ends_with(core::lockstep::kWholeBatchHint))
+    return cat(", because the batch cannot be divided. ", core::lockstep::kWholeBatchHint);
   if (idle > all / 2) {
     return ", mostly because some are idle: a larger batch would give them work, but changes the "
            "training";

@@ -23,9 +23,6 @@ struct Planning : ::testing::Test {
     const auto watch = [&](Time now, const core::Input&, const core::Outputs& outputs,
                            const core::RunStats&) {
       for (const core::Output& output : outputs) {
-        const auto* log = std::get_if<core::Log>(&output);
-        if (log != nullptr && log->text.find("--merge") != std::string::npos)
-          advice.push_back(log->text);
         const auto* send = std::get_if<core::Send>(&output);
         if (send == nullptr) continue;
         if (const auto* round = std::get_if<protocol::Assign>(&send->message)) {
@@ -55,28 +52,20 @@ struct Planning : ::testing::Test {
                                     .multiple = 1,
                                     .sets_seed = true}};
   std::map<Time, protocol::Assign> rounds;
-  std::vector<std::string> advice;
   Time joins{};                             // of the last host
   std::size_t transferred = 0;              // Bytes of replicas that workers have got.
   std::uint64_t first_shared = UINT64_MAX;  // counted from 1
   double probing = 0;                       // seconds
 };
 
-TEST_F(Planning, ARunOnASlowLinkStaysExactAndSaysOnceWhatMergesWouldGain) {
+TEST_F(Planning, ARunOnASlowLinkStaysExactAndNamesMergesWhichAreFaster) {
   setup.program.can_add_dry_runs = true;
   joins = seconds(2);
-  for (const auto& [transfer, other_step] : {std::pair(4.0, 1), {4.0, 2}, {0.4, 1}}) {
-    setup.cluster.speeds = {{.step = seconds(1)}, {.step = seconds(other_step)}};
-    advice.clear();
-    setup.run.merges = false;
-    const Outcome exact = train(transfer);
-    EXPECT_TRUE(exact.saved->is_exact);
-    setup.run.merges = true;
-    const double gain = exact.seconds / train(transfer).seconds;
-    ASSERT_THAT(advice, ::testing::ElementsAre(::testing::HasSubstr("changes the result")));
-    const double promised = std::stod(advice[0].substr(advice[0].find_first_of("0123456789")));
-    EXPECT_NEAR(promised, gain, 0.1 * gain);
-  }
+  const Outcome exact = train(4);
+  EXPECT_TRUE(exact.saved->is_exact);
+  EXPECT_THAT(exact.stats.lockstep->reason, ::testing::HasSubstr("--merge"));
+  setup.run.merges = true;
+  EXPECT_LT(1.2 * train(4).seconds, exact.seconds);
 }
 
 TEST_F(Planning, TheBitsFollowTheLinkDownAndBack) {
@@ -98,12 +87,11 @@ TEST_F(Planning, ProbesCostLittleWhileAMachineIsIdle) {
   EXPECT_LT(probing, 0.06 * 200);
 }
 
-TEST_F(Planning, OneBadMomentCostsFewSharedStepsAndCausesNoAdvice) {
+TEST_F(Planning, OneBadMomentCostsFewSharedSteps) {
   setup.program.steps = 60;
   for (const SlowPhase moment :
        {SlowPhase{50, {}, milliseconds(700)}, SlowPhase{10, seconds(10), seconds(15)}}) {
     const Outcome outcome = train(0.02, moment);
-    EXPECT_THAT(advice, ::testing::IsEmpty());
     EXPECT_EQ(outcome.steps[1], moment.factor == 50 ? 57U : 60U)
         << "a slow link gets a background audit";
   }

@@ -38,7 +38,6 @@ from paceline._base.environment import Settings
 from paceline._engines.collective import CollectiveExchange, TypedView
 from paceline._engines.group import Group, Placement
 from paceline._engines.lending import LendingView
-from paceline._engines.policy_advice import why_no_servers
 from paceline._state import state
 from paceline._state.base import MergeTask
 from paceline._state.replica import Replica, essential_bytes
@@ -83,9 +82,8 @@ class LockstepBackend:
         self._adopt_phase(enrollment, replica)
 
     def _adopt_phase(self, enrollment: Enrollment, replica: Replica) -> None:
-        self._enrollment, self._units, self._replica = enrollment, enrollment.units, replica
+        self._units, self._replica = enrollment.units, replica
         self._may_merge = True
-        self._has_stepped = False
         self._uses_vector = False
         self._is_scaled = _is_scaled(replica)
         model = replica.model
@@ -258,10 +256,6 @@ class LockstepBackend:
         self._worker.pin_step()
 
     def end_step(self, sample: Sequence[float]) -> None:
-        if not self._has_stepped:
-            if text := why_no_servers(self._enrollment, self._replica):
-                self.report(Effect.NO_SERVERS, "servers", text)
-            self._has_stepped = True
         if self._may_merge and self._replica.unknown_optimizers:
             self._may_merge = False
             text = "the optimizer may keep a copy of the weights, which would undo each merge. Leave out --merge"

@@ -64,7 +64,7 @@ def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
     model.copier.run(job, tensors)
 
 
-def check_wrappers(replica: Replica) -> None:
+def _check_wrappers(replica: Replica) -> None:
     """Raises InvalidArgument if the script wraps its optimizer in one that the servers do not know."""
     if wrappers := replica.unknown_wrappers:
         raise InvalidArgument(
@@ -113,7 +113,7 @@ class PolicyBackend:
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
         if settings.code:
             _check_repeatable(replica)
-        check_wrappers(replica)
+        _check_wrappers(replica)
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica

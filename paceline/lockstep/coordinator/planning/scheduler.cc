@@ -539,7 +539,6 @@ void Scheduler::inform_user(std::span<const Candidate> candidates) {
   const bool knows_all = job_.activity() != Activity::BackgroundAudit &&
                          std::ranges::all_of(run_.roster.present(), is_known);
   if (plan_.shares.size() > 1 || knows_all) explain_plan(candidates);
-  if (knows_all) run_.findings.take_if_any(merge_advisor_.review(candidates));
 }
 
 // Says whether workers are idle only because the batch cannot be divided. If a step depends on its
@@ -579,12 +578,8 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
                 refusal,
                 is_logged ? refusal : explained_.logged_refusal};
   std::string reason = explain(planner_input_, candidates, plan_);
-  std::optional<std::string> obstacle = run_.findings.why_no_servers();
-  if (is_stuck && !obstacle && !links_allow_policy(planner_input_, candidates))
-    obstacle = "ElasticBSP cannot help, because the other workers or their links are too slow";
-  if (is_stuck && obstacle) reason += cat(". ", *obstacle);
+  if (is_stuck) reason += cat(". ", kWholeBatchHint);
   run_.metrics.set_reason(std::move(reason));
-  run_.metrics.advise_policy(is_stuck && !obstacle);
   if (is_logged) run_.out.log(Level::Info, run_.stats.lockstep->reason);
 }
 

@@ -8,7 +8,6 @@
 #include "paceline/lockstep/coordinator/barrier/decide.h"
 #include "paceline/lockstep/coordinator/planning/accounting.h"
 #include "paceline/lockstep/coordinator/planning/dry_runs.h"
-#include "paceline/lockstep/coordinator/planning/merge_advisor.h"
 #include "paceline/lockstep/coordinator/planning/speedup_estimator.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
 
@@ -114,7 +113,6 @@ class Scheduler {
   Audits audits_{run_, job_};
   DryRuns dry_runs_{run_, job_};
   Accounting accounting_{run_, job_, replication_, audits_};
-  MergeAdvisor merge_advisor_{run_, job_};
   SpeedupEstimator speedup_estimator_{run_.progress, run_.metrics};
   Time chosen_at_{};
   struct {

@@ -39,29 +39,25 @@ TEST_F(SchedulerTest, TheRoundThatTimesTheMainWorkerHasCreditToWaitForTheOthers)
   EXPECT_GT(job.budget.grace(), 0.5);
 }
 
-TEST_F(SchedulerTest, AdvisesAPolicyOnlyIfItCanTrainTheWholeBatches) {
+TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDivided) {
   using enum protocol::Finding::Effect;
   for (const WorkerId worker : run.roster.present()) {
     measure(worker);
     set_report(worker, at_step(5, 1));
   }
-  const auto advises_policy = [&] {
+  const auto has_hint = [&] {
     Scheduler fresh{run, job, replication, members, rounds, stragglers};
     std::vector<Candidate> all;
     for (const WorkerId worker : run.roster.present())
       all.push_back(run.candidate(worker, job.planner_input.batch).value());
     fresh.adopt(Activity::Train, {.shares = {{kMain, 12}}}, all);
-    return run.stats.lockstep->advises_policy;
+    return run.stats.lockstep->reason.ends_with(kWholeBatchHint);
   };
-  EXPECT_FALSE(advises_policy());
+  EXPECT_FALSE(has_hint());
   scheduler.take(kMain, {.effect = Multiple, .number = 12});
-  EXPECT_TRUE(advises_policy());
+  EXPECT_TRUE(has_hint());
   run.progress.set_rule({12, protocol::AuditResult::Varies});
-  EXPECT_FALSE(advises_policy());
-  run.progress.set_rule({12, protocol::AuditResult::Differs});
-  scheduler.take(kMain, {.effect = NoServers, .text = "Accumulate"});
-  EXPECT_FALSE(advises_policy());
-  EXPECT_TRUE(run.stats.lockstep->reason.ends_with("cannot be divided. Accumulate"));
+  EXPECT_FALSE(has_hint());
 }
 
 TEST_F(SchedulerTest, ALoopThatMayPickItsDataByItsCounterStaysOnTheMainWorker) {

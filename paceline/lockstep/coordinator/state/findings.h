@@ -15,7 +15,7 @@ inline constexpr const char* kLostChange = "lost_change";
 
 // Keeps what the workers have found out about their script, and records the facts for the verdict.
 // Each worker reports the same findings, so the user would otherwise see each warning many times.
-// Some findings also limit the run: it must wait for stragglers, or must not advise merges.
+// A finding may also make the run wait for stragglers.
 class Findings {
  public:
   Findings(Outbox& out, Metrics& metrics) : out_(out), metrics_(metrics) {}
@@ -29,9 +29,6 @@ class Findings {
   // Call it when the run would go on without a late worker. The first refusal says why.
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }
-  bool would_merges_harm() const { return harm_of_merges_.has_value(); }
-  // Returns the text of Effect::NoServers, if a worker has reported it.
-  const std::optional<std::string>& why_no_servers() const { return why_no_servers_; }
   void note_merge();
   void note_lost_change();
   void judge(const protocol::Position& position);  // The run has this replica now.
@@ -44,7 +41,6 @@ class Findings {
   std::set<std::string> warnings_;
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
   std::optional<protocol::Finding> harm_of_merges_;
-  std::optional<std::string> why_no_servers_;
   bool has_merged_ = false;
 };
 

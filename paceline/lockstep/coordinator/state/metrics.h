@@ -33,7 +33,6 @@ class Metrics {
   void set_phase(Phase phase, std::string failure = {});
   void set_plan(const Plan& plan, std::span<const Candidate> candidates);
   void set_reason(std::string reason) { stats_.lockstep->reason = std::move(reason); }
-  void advise_policy(bool helps) { stats_.lockstep->advises_policy = helps; }
   void set_local_steps(std::uint64_t steps) { stats_.local_steps = steps; }
   void set_saved_step(std::uint64_t step) { stats_.model.saved = step; }
   void count_checkpoint(const Saved& saved, bool is_final);
