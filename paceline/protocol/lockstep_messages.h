@@ -113,16 +113,7 @@ enum class Mode : std::uint8_t {
 struct Part {
   std::uint64_t step = 0;
   Range range;
-  float cost = 1;  // Mean of the Costs of its positions.
   bool operator==(const Part&) const = default;
-};
-
-// A script says how long its next micro-batches take, relative to an average one. A micro-batch has
-// Enroll::grain positions.
-struct Costs {
-  std::uint64_t step = 0;  // The step of the first micro-batch.
-  std::vector<float> micro_batches;
-  bool operator==(const Costs&) const = default;
 };
 
 // A round spreads its vectors over aggregators like this. A vector consists of stripes, and each
@@ -508,7 +499,6 @@ struct Finding {
     Unchecked,   // The result may differ from that of the script alone, and no check can tell.
     Sliced,      // The worker has trained less than one of the script's batches at once.
     EachBatch,   // The script needs PartRule::exchanges_each_batch.
-    NoServers,   // The parameter server cannot run the script. The text says why, and what helps.
     MinPart,     // A part must have at least `number` positions.
   };
   Effect effect = Effect::Note;

@@ -9,17 +9,14 @@ import types
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-import numpy
 import torch
 from torch.utils.data import DataLoader
 
 from paceline import _patches
 
 if TYPE_CHECKING:
-    import datasets
     from accelerate import Accelerator
     from accelerate.optimizer import AcceleratedOptimizer
-    from numpy.typing import NDArray
     from transformers import Trainer
 
 
@@ -156,11 +153,3 @@ def _is_trl(trainer: Trainer) -> bool:
 
 
 # ---- Datasets ----
-
-
-def selected_rows(dataset: datasets.Dataset) -> slice | NDArray[numpy.uint64]:
-    """Returns an index into the table of a Hugging Face `Dataset`.
-
-    A shuffle, a filter or a split leaves that table as it is.
-    """
-    return slice(None) if dataset._indices is None else dataset._indices.column(0).to_numpy()

@@ -103,8 +103,6 @@ void bind_enums(nb::module_& module) {
       .value("SLICED", Effect::Sliced,
              "The worker has trained a slice of a batch. `number` is that step's `AuditResult`.")
       .value("EACH_BATCH", Effect::EachBatch, "The script needs `PartRule.exchanges_each_batch`.")
-      .value("NO_SERVERS", Effect::NoServers,
-             "The parameter server cannot run the script. The text says why.")
       .value("MIN_PART", Effect::MinPart, "A part must have at least `number` positions.");
 }
 
@@ -411,14 +409,6 @@ void bind_messages(LockstepClass& type) {
             self.answer_task(protocol::Calibrated{task, nanoseconds});
           },
           "task"_a, "nanoseconds"_a, kNoGil)
-      .def(
-          "send_costs",
-          [](LockstepWorker& self, std::uint64_t step, const std::vector<float>& micro_batches) {
-            const protocol::Costs costs{step, micro_batches};
-            if (validate(costs).empty())
-              self.use([&](Worker& worker) { worker.link().share_costs(costs); });
-          },
-          "step"_a, "costs"_a, kNoGil)
       .def(
           "share_decisions",
           [](LockstepWorker& self, const StateBuffer& decisions) {

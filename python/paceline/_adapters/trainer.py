@@ -25,7 +25,6 @@ from transformers.trainer_utils import TrainOutput, get_last_checkpoint
 from paceline import _compat_huggingface, _patches
 from paceline._adapters import hub
 from paceline._adapters.feeder import LATE_VALIDATION, Feeder, Work, next_multiple, start_lazily
-from paceline._adapters.trainer_costs import find_costs
 from paceline._adapters.trainer_counters import Counters
 from paceline._adapters.trainer_deciders import BestModel, CallbackState
 from paceline._adapters.trainer_evaluation import SharedEvaluation
@@ -34,7 +33,7 @@ from paceline._adapters.trainer_loss import Loss
 from paceline._adapters.trainer_role import OtherProcess, Role
 from paceline._base import refusals, versions
 from paceline._base.backend import ENDLESS, TRAINING_OVER, Effect
-from paceline._data.order import Order, can_share, length_of
+from paceline._data.order import can_share, length_of
 from paceline._state.replica import Progress
 from paceline._step.session import Session
 from paceline._step.watchers.audit import keeping_counters
@@ -200,11 +199,6 @@ class _Training:
                 session.configure(
                     division=dataclasses.replace(session.setup.division, batch_size=0, keeps_iterations=True)
                 )
-        if type(session.setup.order) is Order and not session.settings.policy:  # All workers have the same samples.
-            costs = find_costs(
-                inner, session.setup.division.batch_size, self._trainer.train_dataset, args.length_column_name
-            )
-            session.configure(costs=costs)
         if session.setup.run_batching:
             if args.max_steps > 0:
                 max_steps = args.max_steps
