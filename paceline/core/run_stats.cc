@@ -88,8 +88,7 @@ std::uint64_t quantile(const std::map<std::uint64_t, std::uint64_t>& histogram, 
 }
 
 bool is_statistical(const Difference& difference) {
-  constexpr std::string_view kKinds[] = {"random_draws", "batch_norm",    "rounding",
-                                         "overflow",     "skipped_steps", "loop_iterations"};
+  constexpr std::string_view kKinds[] = {"random_draws", "batch_norm", "rounding", "overflow"};
   return std::ranges::count(kKinds, difference.kind) > 0;
 }
 

@@ -277,9 +277,6 @@ std::string causes_text(const Assessment& found) {
   std::vector<std::string> causes;
   for (const core::Difference& difference : found.differences) {
     std::ranges::replace(causes.emplace_back(difference.kind), '_', ' ');
-    if (difference.kind == "skipped_steps")
-      causes.back() +=
-          cat(" (", printable(difference.text.substr(0, difference.text.find(". "))), ")");
   }
   return join(causes, " and ");
 }

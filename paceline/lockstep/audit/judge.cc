@@ -81,7 +81,6 @@ Comparison AuditJudge::worst_of(const std::vector<std::vector<Reading>>& sets, b
   for (const std::vector<Reading>& readings : sets) {
     const Comparison own = compare(readings, largest_norm_, may_overflow);
     if (std::pair(own.result, own.evidence) >= std::pair(found.result, found.evidence)) found = own;
-    has_seen_count_ |= own.has_schedule;
   }
   // The loss is a sum, but the run has already averaged the parts of earlier steps. Those steps
   // were wrong, so the audit fails.
@@ -160,7 +159,6 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
   AuditDecision decision{
       .audit_result = is_sum ? protocol::AuditResult::Sum : protocol::AuditResult::Mean,
       .doubt = attempt.is_trainer_free() ? kNotCompared : "",
-      .workers_agree = !attempt.is_trainer_free() && !attempt.team().reads_alone,
       .limit = found.limit};
   if (found.evidence != Comparison::Evidence::Parts) {
     rounding_ = Rounding::NeedsControls;

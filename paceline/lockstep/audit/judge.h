@@ -23,9 +23,8 @@ struct AuditDecision {
   Next next = Next::End;
   protocol::AuditResult audit_result = protocol::AuditResult::None;
   std::vector<protocol::Finding> findings = {};
-  std::string doubt = {};      // Why the shared steps are unchecked if the run ends now.
-  bool workers_agree = false;  // Whether the audit has compared all its workers, and has passed.
-  double limit = 0;            // Of an audit that has passed, as in Comparison.
+  std::string doubt = {};  // Why the shared steps are unchecked if the run ends now.
+  double limit = 0;        // Of an audit that has passed, as in Comparison.
 };
 
 // Turns the projections of an audit into rules for the parts, and into reasons for the verdict.
@@ -48,7 +47,6 @@ class AuditJudge {
 
   Rounding rounding() const { return rounding_; }
   bool wants_large_parts() const { return suspicion_.has_value(); }
-  bool has_seen_count() const { return has_seen_count_; }  // A loss has changed with the iteration.
   // Returns null while projections are missing. `step` is the first step of the attempt.
   std::optional<AuditDecision> judge(const AuditAttempt& attempt, std::uint64_t step,
                                      bool may_overflow);
@@ -93,7 +91,6 @@ class AuditJudge {
   double seen_error_ = 0;        // Largest error since the last result that nothing has explained.
   double uncontrolled_error_ = 0;  // Error whose controls have not arrived.
   Rounding rounding_ = Rounding::None;
-  bool has_seen_count_ = false;
   double largest_norm_ = 0;
   int failures_ = 0;  // Attempts of this audit that have failed.
   int retries_ = 0;   // Attempts of this audit that have shown nothing.

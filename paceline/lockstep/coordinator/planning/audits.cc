@@ -1,7 +1,6 @@
 #include "paceline/lockstep/coordinator/planning/audits.h"
 
 #include <algorithm>
-#include <set>
 #include <utility>
 
 namespace paceline::core::lockstep {
@@ -46,22 +45,17 @@ Audits::Audits(RunState& run, const Job& job)
 
 // ---- what the run learns ----
 
-bool Audits::take(WorkerId worker, const protocol::Finding& finding) {
-  if (skips_.take(worker, finding)) {
-    if (skips_.needs_audit(worker) && is_affordable(2 * last_cost(job_.plan))) schedule_.make_due();
-    return true;
-  }
+void Audits::take(const protocol::Finding& finding) {
   // The statistics of a lost coordinator may be older than its last audit.
   protocol::PartRule rule = run_.progress.rule();
   if (finding.effect != protocol::Finding::Effect::Sliced ||
       rule.audit_result != protocol::AuditResult::None)
-    return false;
+    return;
   for (const protocol::AuditResult passed :
        {protocol::AuditResult::Mean, protocol::AuditResult::Sum}) {
     if (finding.number == static_cast<std::uint64_t>(passed)) rule.audit_result = passed;
   }
   run_.progress.set_rule(rule);
-  return false;
 }
 
 void Audits::take(WorkerId worker, const protocol::Projection& projection) {
@@ -85,16 +79,7 @@ std::vector<protocol::Finding> Audits::review() {
       run_.roster.all(), [](const auto& member) { return member.second.script.scales_loss; });
   const std::optional<AuditDecision> decision = judge_.judge(*attempt_, steps_.begin, may_overflow);
   if (!decision) return {};
-  if (judge_.has_seen_count()) skips_.note_changing_loss();
-  if (decision->workers_agree) note_agreement(attempt_->team());
   return follow(*decision);
-}
-
-void Audits::note_agreement(const AuditTeam& team) {
-  std::set workers{team.trainer};
-  for (const AuditTeam::Auditor& auditor : team.auditors) workers.insert(auditor.id);
-  if (!workers.contains(run_.roster.main())) return;
-  for (const WorkerId worker : workers) skips_.note_agreement(worker);
 }
 
 bool Audits::explains_drift() const {
@@ -175,10 +160,7 @@ bool Audits::order_last(const Plan& next) {
   const Plan& plan = job_.plan;
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
   const bool ends_sharing = next.shares.size() == 1 && !schedule_.covers(run_.progress.step());
-  const bool leaves_doubt = std::ranges::any_of(plan.shares, [&](const auto& share) {
-    return skips_.needs_audit(share.first) && !next.shares.contains(share.first);
-  });
-  if (!schedule_.has_unaudited() || !(ends_sharing || leaves_doubt)) return false;
+  if (!schedule_.has_unaudited() || !ends_sharing) return false;
   schedule_.require(is_affordable(last_cost(plan)));
   if (!schedule_.is_required()) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
   return schedule_.is_required();

@@ -6,7 +6,6 @@
 
 #include "paceline/lockstep/audit/judge.h"
 #include "paceline/lockstep/audit/schedule.h"
-#include "paceline/lockstep/coordinator/planning/skipped_steps.h"
 #include "paceline/lockstep/coordinator/state/run_state.h"
 
 namespace paceline::core::lockstep {
@@ -27,8 +26,7 @@ class Audits {
   Audits(RunState& run, const Job& job);
 
   // ---- what the run learns
-  // Returns true if it concerns only audits.
-  bool take(WorkerId worker, const protocol::Finding& finding);
+  void take(const protocol::Finding& finding);
   void take(WorkerId worker, const protocol::Projection& projection);
   void forget(WorkerId worker);  // It has left the run or the plan.
   void restart() { attempt_.reset(); }
@@ -77,7 +75,6 @@ class Audits {
   double cost(const Plan& plan, bool is_last, double usual_step) const;
   void begin(AuditTeam team, std::uint64_t step);
   AuditStep continue_attempt(std::uint64_t step);
-  void note_agreement(const AuditTeam& team);
   std::vector<protocol::Finding> follow(AuditDecision decision);
 
   RunState& run_;
@@ -85,7 +82,6 @@ class Audits {
   const AuditStats& stats_ = run_.stats.lockstep->audits;
   AuditSchedule schedule_;
   AuditJudge judge_;
-  SkippedSteps skips_{run_.metrics};
   std::optional<AuditAttempt> attempt_;
   protocol::Range steps_;  // The attempt's steps so far.
   Time began_{};

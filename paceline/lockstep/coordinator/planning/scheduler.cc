@@ -48,9 +48,10 @@ bool gains_from_broadcast(const Plan& plan, const Candidate& worker) {
 
 // ---- what the run learns ----
 
-void Scheduler::take(WorkerId worker, const protocol::Finding& finding) {
+void Scheduler::take(WorkerId, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
-  if (!audits_.take(worker, finding)) run_.findings.take(finding);
+  audits_.take(finding);
+  run_.findings.take(finding);
   run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
   if (run_.progress.rule() != before) follow_rule();
 }

@@ -54,7 +54,6 @@ class Metrics {
   void drop_differences(const auto& is_over) {
     std::erase_if(stats_.lockstep->differences, is_over);
   }
-  void drop_unchecked(const auto& is_over) { std::erase_if(stats_.lockstep->unchecked, is_over); }
 
   // ---- exchanges
   void count_push(WorkerId worker, std::uint64_t bytes);
