@@ -42,7 +42,12 @@ std::string policy_words(const RunArgs& args, std::span<const std::string> words
 }
 
 std::string policy_advice(const std::string& options, const std::string& words) {
-  return cat("with ElasticBSP, all workers can train whole batches. That changes the training. ",
+  const char* const effect =
+      options.starts_with("--sync")
+          ? "With ElasticBSP, all workers can train whole batches. That changes the training. "
+          : "All workers can train if they split each batch as DDP does. That changes the "
+            "training: a sample then meets only the samples of its own part. ";
+  return cat("an idle worker has old weights, so its own log lines are stale. ", effect,
              words.empty() ? cat("To try it, give these options: ", options)
                            : cat("To try it, type:\n    paceline run ", options, " ", words));
 }

@@ -20,4 +20,11 @@ TEST(PolicyWords, DropsOnlyTheOptionsOfLockstepAndQuotesTheRest) {
             "-np 2 --on box --set run.seed=3 -m train --merge --resume 'a b'");
 }
 
+TEST(PolicyAdvice, ExplainsTheOptionsThatItPrints) {
+  const std::string split = policy_advice("--split-batches on", "train.py");
+  EXPECT_NE(split.find("as DDP does"), std::string::npos) << split;
+  EXPECT_TRUE(split.ends_with("paceline run --split-batches on train.py")) << split;
+  EXPECT_NE(policy_advice("--sync elastic_bsp", "").find("ElasticBSP"), std::string::npos);
+}
+
 }  // namespace paceline::launch::policy_advice_test

@@ -404,6 +404,10 @@ void add_verdict_lines(std::vector<std::string>& lines, const Assessment& found,
 Json policy_advice_json(const store::RunSpec& config, const core::RunStats& stats) {
   if (!stats.lockstep || !stats.lockstep->advises_policy) return nullptr;
   const bool is_off = config.sync.split_batches == store::SplitBatches::Off;
+  // An audit has found that the samples of a batch affect each other, as with mixup. Most such
+  // recipes were made for DDP, which slices their batches too.
+  if (!is_off && stats.lockstep->rule.audit_result == protocol::AuditResult::Differs)
+    return {{"sync", nullptr}, {"split_batches", "on"}};
   return {{"sync", "elastic_bsp"},
           {"split_batches", is_off || stats.lockstep->rule.multiple > 1 ? "off" : "auto"}};
 }
@@ -515,6 +519,7 @@ std::vector<std::string> remark_lines(const Json& training) {
 std::string advised_options(const Json& training) {
   const Json& advice = field(training, "policy_advice");
   if (!advice.is_object()) return {};
+  if (text(advice, "split_batches") == "on") return "--split-batches on";
   const bool is_off = text(advice, "split_batches") == "off";
   return cat("--sync elastic_bsp", is_off ? " --split-batches off" : "");
 }

@@ -76,7 +76,7 @@ def test_all_workers_know_the_loss_of_one_machine(caplog, options):
     first, second, joiner = rough_run().train(lambda session: script(session, **options), 3)
     assert first == second == pytest.approx(alone, rel=1e-5) and joiner[1:] == first[1:]
     assert printed(caplog) == pytest.approx(dict(enumerate(alone)), rel=1e-3)
-    assert len(caplog.messages) == len(alone)
+    assert caplog.text.count("training loss") == len(alone)
 
 
 @pytest.mark.repetitive

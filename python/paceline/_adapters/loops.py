@@ -7,6 +7,7 @@ the session for each window, and yields the window's batches. Read on in `_step/
 from __future__ import annotations
 
 import contextlib
+import functools
 import operator
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any
@@ -26,7 +27,7 @@ from paceline._data.order import Order
 from paceline._data.prefetcher import Prefetcher, loader_inside
 from paceline._step.session import Session
 from paceline._step.step import Step
-from paceline._step.window import Window
+from paceline._step.window import Kind, Window
 from paceline.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -35,6 +36,14 @@ if TYPE_CHECKING:
 
 _UNTRAINED = "the script has read its training loader without training, and a worker gets only its share there"
 _NO_GRAD = "To evaluate or count on that loader, put `with torch.no_grad():` around the whole loop"
+
+
+@functools.cache  # It warns once.
+def _warn_of_stale_logs() -> None:
+    logger.warning(
+        "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
+        "Write logs and scores under `if paceline.is_main():`"
+    )
 
 
 class _UntrainedLoopWatch:
@@ -163,6 +172,8 @@ class LoaderLoop:
         if session.setup.prefetcher:  # timm's loop divides by zero after two repeated steps.
             text = "the run waits for late workers, so that the prefetcher gives no more than len(loader) batches"
             session.backend.report(Effect.WAITS, "prefetcher", text)
+        if window and window.kind is Kind.DUMMY and not session.settings.is_main_now:
+            _warn_of_stale_logs()
         while window:
             if not session.cursor.follows_windows:
                 window = self._align(window)
