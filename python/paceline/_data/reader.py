@@ -62,15 +62,22 @@ class _CachedDataset(_SeededDataset):
 
 
 class _SurveyedDataset(_SeededDataset):
-    """Returns the traits of the samples that `_CachedDataset` gives."""
+    """Answers any request with the traits of the samples that `_CachedDataset` gives for `indices`.
 
-    def __getitems__(self, indices: Sequence[Any]) -> object:
+    The indices bypass the loader, because a library may replace PyTorch's fetcher with one that regroups them.
+    """
+
+    def __init__(self, dataset: Dataset[object], indices: Sequence[Any]) -> None:
+        super().__init__(dataset)
+        self._indices = indices
+
+    def __getitems__(self, _: Sequence[Any]) -> object:
         def read(index: int) -> object:
             generators.seed(mix_seed(index))
             return _SeededDataset.__getitems__(self, [index])
 
         with (generators := Generators.of_dataset(self._dataset)).preserved():
-            return contrast.survey(map(read, indices))
+            return contrast.survey(map(read, self._indices))
 
 
 def copy_of(sample: Any) -> Any:
@@ -142,10 +149,10 @@ class Reader:
     def survey(self, indices: list[object]) -> list[contrast.Traits]:
         """Reads in another process if the loader does, because a data set may open its files at the first read."""
         own = self._original
-        dataset: Any = _SurveyedDataset(own.dataset)
+        dataset: Any = _SurveyedDataset(own.dataset, indices)
         options = {name: getattr(own, name) for name in ("worker_init_fn", "multiprocessing_context")}
         options |= {"num_workers": min(1, own.num_workers), "generator": torch.Generator()}
-        loader = DataLoader(dataset, batch_sampler=[indices], collate_fn=list, **options)
+        loader = DataLoader(dataset, batch_sampler=[[0]], collate_fn=list, **options)
         _compat.draw_seeds_on_cpu(loader)
         return list(*loader)
 

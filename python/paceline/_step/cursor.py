@@ -7,6 +7,7 @@ that window.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import itertools
@@ -693,10 +694,11 @@ class Cursor:
         if not audited.batches:
             batches = audited.candidates
             if audited.number and setup.reader and setup.division.batch_size:
-                traits = watchdog.load(
-                    setup.reader.survey, list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES))
-                )
-                batches = contrast.arrange(batches, traits, self._group(), audited.number)
+                # The survey only makes the audit more sensitive. If it fails, the batches keep their order.
+                with contextlib.suppress(Exception):
+                    indices = list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES))
+                    traits = watchdog.load(setup.reader.survey, indices)
+                    batches = contrast.arrange(batches, traits, self._group(), audited.number)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 

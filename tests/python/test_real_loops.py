@@ -1,0 +1,50 @@
+"""Loops and loaders that are modelled on real programs."""
+
+import pytest
+import torch
+from fake_run import FakeRun
+from paceline._adapters.loops import LoaderLoop
+from paceline._base.backend import AuditResult
+from paceline._data.reader import Reader
+from torch import nn
+from torch.utils.data import DataLoader
+from torch.utils.data._utils import fetch
+
+
+def train_on(loader, session):
+    torch.manual_seed(0)
+    model = nn.Linear(4, 1)
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    if session:
+        session.add(model, optimizer)
+        LoaderLoop(session, loader, 1)
+    for inputs in loader:
+        optimizer.zero_grad()
+        model(inputs).square().mean().backward()
+        optimizer.step()
+    return model.weight
+
+
+def rows(count):
+    return torch.randn(count, 4, generator=torch.Generator().manual_seed(0))
+
+
+def test_the_survey_works_with_a_fetcher_that_reads_bins_of_samples(monkeypatch):
+    """axolotl packs its samples in this way."""
+    original = fetch._MapDatasetFetcher.fetch
+
+    def fetch_bins(self, batch):
+        return [original(self, indices) for indices in batch] if isinstance(batch[0], list) else original(self, batch)
+
+    monkeypatch.setattr(fetch._MapDatasetFetcher, "fetch", fetch_bins)
+    traits = Reader(DataLoader(rows(3), 2)).survey([[0, 1], [2]])
+    assert [one.length for one in traits] == [8, 4]
+
+
+@pytest.mark.parametrize("part", ["reader.Reader.survey", "contrast.arrange"])
+def test_an_audit_goes_on_if_its_survey_fails(monkeypatch, part):
+    monkeypatch.setattr(f"paceline._data.{part}", lambda *_: 1 / 0)
+    run = FakeRun(lambda _: [5, 3], audit=True)
+    for weight in run.train(lambda session: train_on(DataLoader(rows(48), 8), session), 2):
+        torch.testing.assert_close(weight, train_on(DataLoader(rows(48), 8), None))
+    assert run.rule.audit_result == AuditResult.MEAN
