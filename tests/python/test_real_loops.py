@@ -59,3 +59,22 @@ def test_a_resume_explains_itself_to_an_undeclared_loop(caplog, is_resumed, may_
     FakeRun(lambda _: [5, 3]).train(script, 2, is_resumed=is_resumed)
     for words in ("counters start again", "validations", "its own checkpoint"):
         assert caplog.text.count(words) == (is_resumed and may_count)
+
+
+def test_a_worker_that_counts_from_0_again_applies_the_rates_of_the_others():
+    def script(session):
+        torch.manual_seed(0)
+        model, loader = nn.Linear(4, 1), DataLoader(rows(48), 8)
+        optimizer = torch.optim.SGD([{"params": [model.weight]}, {"params": [model.bias]}], 0.1)
+        if session:
+            session.add(model, optimizer)
+            LoaderLoop(session, loader, 1)
+        for count, inputs in enumerate(loader, 1):
+            optimizer.param_groups[0]["lr"], optimizer.param_groups[1]["lr"] = 0.1 / count, 0.3 / count
+            optimizer.zero_grad()
+            model(inputs).square().mean().backward()
+            optimizer.step()
+        return model.state_dict()
+
+    for weights in FakeRun(lambda step: [8] if step < 3 else [5, 3]).train(script, 2):
+        torch.testing.assert_close(weights, script(None))

@@ -21,6 +21,7 @@ from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
 from paceline._step.watchers.own_counter import OwnCounter
+from paceline._step.watchers.shared_rate import SharedRate
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
 
@@ -39,6 +40,7 @@ class OpenPhase:
         noise = NoiseWatch(setup, backend, replica)
         self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise)
         self.losses = LossWeigher(setup, backend, lambda: self.watchers)
+        self.shared_rate = SharedRate(setup, replica, self.gradients)
         self.watchers: list[Watcher] = [
             counters,
             SkipWatch(backend),
@@ -48,6 +50,7 @@ class OpenPhase:
             FrozenWatch(setup, backend, replica.model),
             UnknownParameterWatch(setup, backend, replica.model),
             CopyWatch(setup, backend, replica),
+            self.shared_rate,
         ]
         self.own_counter = OwnCounter(setup, backend, cursor) if setup.has_lagging_counter else None
         if self.own_counter:

@@ -106,11 +106,15 @@ class UpdateGuard:
         def begin_update() -> bool:
             if not self._may_update(optimizer):
                 return False
-            factor = session.step.rate_factor(optimizer) if session.step else 1.0
-            if factor != 1:
+            if session.phase and session.step:
+                factor = session.step.rate_factor(optimizer)
                 for group in optimizer.param_groups:
-                    rates.append((group, group["lr"]))
-                    group["lr"] = group["lr"] * factor
+                    if (own := group.get("lr")) is None:
+                        continue
+                    rate = session.phase.shared_rate.rate_for(own)
+                    if rate is not own or factor != 1:
+                        rates.append((group, own))
+                        group["lr"] = rate * factor
             return True
 
         def checked_closure() -> object:

@@ -219,7 +219,7 @@ class SchedulerWatch(Watcher):
 
     def end_window(self, step: Step) -> None:
         own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
-        if own.source and tallied.source:
+        if self._open and own.source and tallied.source:
             if own.source != tallied.source:  # Otherwise the result may be this worker's own ballot.
                 self._has_compared = True
             names = " and ".join(sorted({name for name, _ in self._open}))
