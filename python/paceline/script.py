@@ -377,16 +377,26 @@ def _has_state_dict(obj: object) -> bool:
 # ---- in the loop ----
 
 
-def epochs(*bounds: int) -> Iterator[int]:
+def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
     """Yields the epochs that are still to be trained. Use it in your loop instead of `range(90)` or `range(3, 90)`.
 
     A machine that joins late begins with the epoch that the others are in. With `range` it passes through the earlier
     ones too. It sees one batch in each, which changes nothing, and validates.
 
+    Parameters
+    ----------
+    *bounds
+        The end, or the first epoch and the end, as for `range`.
+    steps
+        The optimizer steps of an epoch, for a script without a shared loader. Without them, such a script skips no
+        epoch, and gets a warning. Once the run has made these steps, the rest of your inner loop changes nothing. To
+        save that time, loop `while paceline.steps() < (epoch + 1) * steps`.
+
     Raises
     ------
     InvalidArgument
-        The arguments are not one or two finite numbers, or the first epoch is negative.
+        The bounds are not one or two finite numbers, or the first epoch is negative. `steps` is less than 1, comes
+        after the first batch, or comes with a shared loader.
 
     Examples
     --------
@@ -401,10 +411,18 @@ def epochs(*bounds: int) -> Iterator[int]:
             "give one or two integers, as in paceline.epochs(90) or paceline.epochs(3, 90)",
         ) from None
     epoch = checked_count("the first epoch of paceline.epochs()", first)
+    if steps is not None:
+        steps = checked_count("the steps of paceline.epochs()", steps, min_value=1)
     if in_run():
         current().recorder.expect_epochs(end)
     while epoch < end:
-        if isinstance(loop := _script.loop, LoaderLoop):
+        if loop := _script.loop:
+            if isinstance(loop, OwnDataLoop):
+                loop.set_epoch_steps(steps)
+            elif steps is not None:
+                raise InvalidArgument(
+                    "paceline.epochs() got steps, but the shared loader sets an epoch's length", "leave steps out"
+                )
             epoch = loop.enter(epoch)
         if epoch < end:
             yield epoch

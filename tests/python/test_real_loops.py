@@ -3,7 +3,9 @@
 import pytest
 import torch
 from fake_run import FakeRun
-from paceline._adapters.loops import LoaderLoop
+from paceline._adapters import loops
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
+from paceline._agreement.batching import Batching
 from paceline._base.backend import AuditResult
 from paceline._data.reader import Reader
 from torch import nn
@@ -78,3 +80,43 @@ def test_a_worker_that_counts_from_0_again_applies_the_rates_of_the_others():
 
     for weights in FakeRun(lambda step: [8] if step < 3 else [5, 3]).train(script, 2):
         torch.testing.assert_close(weights, script(None))
+
+
+@pytest.mark.parametrize("knows_batch", [True, False])
+def test_epochs_without_a_loader_end_at_the_same_step_on_a_late_worker(monkeypatch, knows_batch):
+    """nnU-Net draws a fixed number of batches in each epoch. Worker 1 joins inside epoch 1."""
+
+    def ask_run(settings, *_, waits):
+        return Batching(8, 1) if settings.rank and knows_batch else None, 0
+
+    def script(session):
+        model = nn.Linear(4, 1)
+        nn.init.zeros_(model.bias)
+        optimizer = torch.optim.SGD(model.parameters(), 1.0)
+        by_step, by_epoch = (torch.optim.lr_scheduler.ExponentialLR(optimizer, factor) for factor in (0.9, 0.5))
+        session.add(model, optimizer, by_step, by_epoch)
+        loop, epoch, ends = OwnDataLoop(session, 1), 0, {}
+        loop.set_epoch_steps(4)
+        while epoch < 3:
+            epoch = loop.enter(epoch)
+            for _ in range(4):
+                model(torch.randn(loop.batch_size(8), 4)).mean().backward()
+                optimizer.step()
+                optimizer.zero_grad()
+                by_step.step()
+            by_epoch.step()
+            ends[epoch] = session.progress.updates
+            epoch += 1
+        return ends, model.bias.item()
+
+    monkeypatch.setattr(loops, "ask_run", ask_run)
+    first, late = FakeRun(lambda step: [8] if step < 6 else [5, 3]).train(script, 2)
+    assert first[0] == {0: 4, 1: 8, 2: 12}
+    assert late[0] == {1: 8, 2: 12} | ({} if knows_batch else {0: 0})
+    assert first[1] == late[1] == pytest.approx(-sum(0.9**step * 0.5 ** (step // 4) for step in range(12)))
+
+
+def test_epochs_without_a_loader_and_a_length_say_that_they_cannot_skip(caplog):
+    loops._warn_of_unknown_epochs.cache_clear()
+    FakeRun(lambda _: [8]).train(lambda session: OwnDataLoop(session, 1).set_epoch_steps(None), 1)
+    assert "cannot skip finished epochs" in caplog.text

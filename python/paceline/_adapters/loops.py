@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import operator
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -18,6 +18,7 @@ from torch.utils.data import DataLoader
 
 from paceline import _patches
 from paceline._adapters.batch_count import BatchCount
+from paceline._agreement.batching import ask_run
 from paceline._base import advice
 from paceline._base.backend import Effect
 from paceline._base.process import logger
@@ -43,6 +44,14 @@ def _warn_of_stale_logs() -> None:
     logger.warning(
         "paceline: this worker is idle in this epoch and has old weights, so its own log lines are stale. "
         "Write logs and scores under `if paceline.is_main():`"
+    )
+
+
+@functools.cache  # It warns once.
+def _warn_of_unknown_epochs() -> None:
+    logger.warning(
+        "paceline: paceline.epochs() cannot skip finished epochs, because no loader is shared. "
+        "A resumed or restarted script repeats them. Name an epoch's length: paceline.epochs(n, steps=...)"
     )
 
 
@@ -88,6 +97,18 @@ class _UntrainedLoopWatch:
         if self._whole_batches != self._batches:
             return False
         return is_early or self._batches == self._session.setup.epoch_batches
+
+
+def _skip_finished_epochs(session: Session, epoch: int, peek_at: Callable[[int], None]) -> int:
+    """Returns the first epoch from `epoch` on that the run has not left. `peek_at` begins an epoch."""
+    while session.cursor.is_behind and not session.cursor.is_done:
+        if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
+            # The script leaves out the epoch that the session has looked at too, and no replica brings its schedulers.
+            session.leave_epoch()
+            for schedule in session.replica.schedules:
+                schedule.skip_epochs(1)
+        peek_at(session.cursor.run_epoch)
+    return max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
 
 
 class LoaderLoop:
@@ -262,15 +283,7 @@ class LoaderLoop:
         if not session.has_joined and isinstance(session.setup.order, Order):
             session.setup.order.expect_set_epoch(epoch)
             self._begin(epoch)
-        while session.cursor.is_behind and not session.cursor.is_done:
-            if session.settings.policy and session.cursor.epoch >= max(epoch, session.progress.epoch):
-                # The script leaves out the epoch that this method has looked at too, and no replica brings its
-                # schedulers.
-                session.leave_epoch()
-                for schedule in session.replica.schedules:
-                    schedule.skip_epochs(1)
-            self._peek_at(session.cursor.run_epoch)
-        self._next_epoch = max(epoch, session.progress.epoch if session.cursor.is_behind else session.cursor.epoch)
+        self._next_epoch = _skip_finished_epochs(session, epoch, self._peek_at)
         self._skipped += self._next_epoch - epoch
         return self._next_epoch
 
@@ -311,13 +324,55 @@ class LoaderLoop:
 
 
 class OwnDataLoop:
-    """Follows a script that draws its own data. A window ends with the step of its last optimizer."""
+    """Follows a script that draws its own data. A window ends with the step of its last optimizer.
+
+    The training is one endless epoch, unless the script gives `set_epoch_steps` a length. The run may then complete an
+    epoch before the script's inner loop ends. The remaining iterations are dummies.
+    """
 
     def __init__(self, session: Session, accumulation: int) -> None:
         self._session = session
         self._is_stale = False  # Whether the gradient belongs to a model that the run has replaced.
+        self._first_epoch: int | None = None
         session.configure(division=Division(accumulation=accumulation), has_own_loop=True)
         session.watch_updates(self._on_update)
+
+    def set_epoch_steps(self, steps: int | None) -> None:
+        """Takes the optimizer steps of an epoch from `paceline.epochs`, or None if the script does not name them."""
+        session = self._session
+        if steps is None:
+            if session.settings.is_main_now and not session.setup.epoch_steps:
+                _warn_of_unknown_epochs()
+        elif not session.has_joined:
+            session.configure(own_epoch_steps=steps, uses_run_epochs=True)
+        elif steps != session.setup.epoch_steps:
+            raise InvalidArgument(
+                f"paceline.epochs() got steps={steps} after the training has begun",
+                "use one length for all epochs, and call paceline.batch_size() only inside that loop",
+            )
+
+    def enter(self, epoch: int) -> int:
+        """Begins the first epoch from `epoch` on that the run has not left, and returns it."""
+        session = self._session
+        if not session.setup.epoch_steps:
+            return epoch
+        if session.has_joined:
+            self._begin_epoch(epoch)
+        else:
+            self._first_epoch = epoch
+            # Joining needs the batch size. If no script has named one yet, the run has finished no epoch either.
+            run, _ = ask_run(session.settings, session.setup.phase.training, waits=True)
+            if run is None:
+                return epoch
+            if run.batch_size:
+                session.use_own_data(run.batch_size)
+            self._begin()
+        epoch = _skip_finished_epochs(session, epoch, self._begin_epoch)
+        if epoch != session.cursor.epoch:
+            self._begin_epoch(epoch)
+        for schedule in session.replica.schedules:  # A replica may have arrived.
+            schedule.complete_step()
+        return epoch
 
     def batch_size(self, whole: int) -> int:
         """Returns this worker's part of a batch."""
@@ -328,6 +383,10 @@ class OwnDataLoop:
         if not session.has_joined:
             session.use_own_data(whole)
             self._begin()
+        if not session.window:
+            if not torch.is_grad_enabled():  # The script validates between two epochs.
+                return whole
+            self._begin_iteration(session.dummy_window())
         if torch.is_grad_enabled():
             session.recorder.follow_step(False)
         assert session.window
@@ -342,6 +401,10 @@ class OwnDataLoop:
         if not session.has_joined:
             self._begin()
             self._is_stale = session.cursor.restores > 0
+        if not is_after and not session.window:  # The run has completed the epoch.
+            for parameter in session.replica.model.parameters:  # The dummy's rollback would bring them back.
+                parameter.grad = None
+            self._begin_iteration(session.dummy_window())
         if is_after and optimizer is session.components.optimizers[-1]:
             if not self._is_stale:
                 self._next_window()
@@ -357,12 +420,23 @@ class OwnDataLoop:
                 "To allow that, draw paceline.batch_size(n) samples. "
                 "The global random generators differ between the workers. Add paceline.rank() to the seed of others"
             )
-        session.begin_epoch()
+        session.begin_epoch(self._first_epoch)
         self._next_window()
         for schedule in session.replica.schedules if session.setup.division.batch_size else ():
             schedule.complete_step()
 
+    def _begin_epoch(self, epoch: int) -> None:
+        self._session.begin_epoch(epoch)
+        self._next_window()
+
     def _next_window(self) -> None:
+        """Opens no window after an epoch's last step, because a dummy would undo what the script does there."""
         session = self._session
-        window = session.next_window() or session.dummy_window()
+        if window := session.next_window():
+            self._begin_iteration(window)
+        elif not session.setup.epoch_steps:
+            self._begin_iteration(session.dummy_window())
+
+    def _begin_iteration(self, window: Window) -> None:
+        session = self._session
         session.begin_iteration(window.iterations[0]).defer_exchange(session.setup.division.accumulation - 1)

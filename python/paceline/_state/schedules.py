@@ -198,7 +198,9 @@ class Schedule:
             if self._ahead:
                 self._ahead -= 1
                 return None
-        if not self._is_in_step():
+        # Without a loader, the last window of an epoch ends before the scheduler's call that belongs to it.
+        follows_last_step = self._interval == "step" and self._updates == 1
+        if not self._is_in_step() and not follows_last_step:
             self._interval = "epoch"
         elif self._updates:
             self._interval = "step" if self._updates == 1 and self._interval in ("", "step") else "other"

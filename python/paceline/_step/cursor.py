@@ -215,7 +215,8 @@ class Cursor:
         """Returns the run's first step after the replica's epoch."""
         if isinstance(self._setup.order, Order):
             self._setup.order.measure(self.progress.epoch)
-        end = self.progress.epoch_start + self._setup.epoch_steps if self._setup.order else ENDLESS
+        has_epochs = self._setup.order or self._setup.own_epoch_steps
+        end = self.progress.epoch_start + self._setup.epoch_steps if has_epochs else ENDLESS
         if (scheduled := self._replica.last_scheduled_step) is not None:
             end = min(end, scheduled)
         return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))

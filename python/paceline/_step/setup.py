@@ -65,6 +65,7 @@ class Setup:
     callbacks: Callable[[], Sequence[object]] = tuple  # Callbacks of a framework.
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
+    own_epoch_steps: int = 0  # Steps in an epoch of a script without a loader, or 0 if it does not say.
     own_steps: int = 0  # First value of the loop's own count of steps. A checkpoint of the script raises it.
     loader: DataLoader[object] | None = None
     prefetcher: Prefetcher | None = None
@@ -132,8 +133,8 @@ class Setup:
 
     @property
     def epoch_batches(self) -> int:
-        """Batches in an epoch. It is 0 without a shared loader, and ENDLESS until the end of a stream is in sight."""
-        return self.order.length if self.order else 0
+        """Batches in an epoch. It is 0 if it is unknown, and ENDLESS until the end of a stream is in sight."""
+        return self.order.length if self.order else self.own_epoch_steps * self.division.accumulation
 
     @property
     def epoch_steps(self) -> int:
