@@ -5,8 +5,9 @@ import torch
 from fake_run import FakeRun
 from paceline._adapters import loops
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
+from paceline._adapters.windows import MicroBatchLoop
 from paceline._agreement.batching import Batching
-from paceline._base.backend import AuditResult
+from paceline._base.backend import AuditResult, Effect
 from paceline._data.reader import Reader
 from torch import nn
 from torch.utils.data import DataLoader
@@ -120,3 +121,28 @@ def test_epochs_without_a_loader_and_a_length_say_that_they_cannot_skip(caplog):
     loops._warn_of_unknown_epochs.cache_clear()
     FakeRun(lambda _: [8]).train(lambda session: OwnDataLoop(session, 1).set_epoch_steps(None), 1)
     assert "cannot skip finished epochs" in caplog.text
+
+
+@pytest.mark.parametrize("iterations, effect", [(1, Effect.UNCHECKED), (3, Effect.DIFFERENCE)])
+def test_leaving_an_aborted_step_after_one_micro_batch_proves_no_difference(iterations, effect):
+    """DreamBooth's limit ends only its inner loop, so a spare epoch runs one micro-batch."""
+
+    def script(session):
+        model, loader = nn.Linear(4, 1), DataLoader(rows(12), 1)
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        session.add(model, optimizer)
+        MicroBatchLoop(session, loader, 3)
+        for inputs in loader:
+            model(inputs).mean().backward()
+            is_last = session.window.step == 2 and session.step.ends_window
+            if session.should_step():
+                optimizer.step()
+                optimizer.zero_grad()
+            if is_last:
+                break
+        session.leave_epoch()
+
+    shares = [iterations] * (3 // iterations)
+    run = FakeRun(lambda _: shares, aborts={2: 0})
+    run.train(script, len(shares))
+    assert [found for found, kind in run.findings if kind == "left_loop"] == [effect]

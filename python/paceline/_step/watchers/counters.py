@@ -156,9 +156,10 @@ class CounterWatch(Watcher):
     def break_loop(self, step: Step) -> None:
         if step.is_aborted:
             text = "the script has left its loop in a step that the run had to repeat"
-            self._report(
-                Effect.DIFFERENCE, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count"
-            )
+            # A worker's only micro-batch ends its window. Alone, the script may have left before that step's update.
+            has_one_micro_batch = len(step.window.iterations) == 1 < step.window.accumulation(self._setup)
+            effect = Effect.UNCHECKED if has_one_micro_batch else Effect.DIFFERENCE
+            self._report(effect, "left_loop", f"{text}. End the loop by paceline.steps(), not by its own count")
         if self._cursor.is_in_epoch:
             self.end_loop(left=step)
         elif not self._cursor.is_behind:
