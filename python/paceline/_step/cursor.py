@@ -2,48 +2,40 @@
 
 `Cursor.next_window` asks the engine's client in `_engines/` for an `Assignment`, which names positions in a step. It
 turns these positions into the indices of samples, and returns them as a `Window`. Read on in `step.py`, which runs
-that window.
+that window. `audit_windows.py` adds the windows of audits.
 """
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import enum
 import itertools
-import math
-import time
-from collections.abc import Iterator, Sequence, Sized
+from collections.abc import Iterator, Sequence
 from typing import Any
 
-from paceline._base import watchdog
 from paceline._base.backend import (
     ENDLESS,
     TRAINING_OVER,
     Assignment,
-    Audit,
-    AuditTask,
     Backend,
     Effect,
     Part,
     PartRule,
     Pause,
-    Projection,
     Reason,
 )
-from paceline._data import contrast
 from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, offset_seeds
 from paceline._data.order import Order
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
+from paceline._step.audit_windows import AuditWindows
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 from paceline._step.window import Kind, Start, Window
 from paceline.errors import InvalidArgument, NotFound
 
-_SURVEYED_WINDOWS = 8  # Windows from which an audit chooses its batches.
 _MAX_IDLE_EPOCHS = 1000  # Epochs that a loop may have left when its schedule ends.
 
 
@@ -55,28 +47,14 @@ class Pending(enum.Enum):
     SYNC = enum.auto()
 
 
-@dataclasses.dataclass
-class AuditState:
-    """The batches of an audit, and the windows that it still needs."""
-
-    number: int = 0
-    # Batches from which each worker chooses the same ones, when it gets its first task.
-    candidates: Sequence[Any] = ()
-    multiple: int = 1  # `PartRule.multiple` when the audit began.
-    batches: Sequence[Any] = ()
-    dry_runs: list[Window] = dataclasses.field(default_factory=list)
-    waiting: Window | None = None  # The step's own window, which follows the dry runs.
-    waits_since: float = 0.0
-
-
 class Cursor:
     """Moves through the epochs and their data, and makes a `Window` of each assignment.
 
     It needs `attach` before the first window.
     """
 
-    _setup: Setup
-    _backend: Backend
+    setup: Setup
+    backend: Backend
     _replica: Replica
 
     def __init__(self, progress: Progress) -> None:
@@ -90,16 +68,16 @@ class Cursor:
         self.rule = PartRule()
         # Whether the script asks where its windows end, and does not count their batches.
         self.follows_windows = False
-        self.audited = AuditState()
-        self._dry_runs_in_epoch = 0
+        self.audits = AuditWindows(self)
         self._dummies_past_schedule = 0
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         if not self._is_attached:
             self._vote = SeedVote(backend)
-        self._setup, self._backend, self._replica, self._is_attached = setup, backend, replica, True
-        self.audited, self.rule, self.awaited = AuditState(), PartRule(), None
+        self.setup, self.backend, self._replica, self._is_attached = setup, backend, replica, True
+        self.rule, self.awaited = PartRule(), None
+        self.audits.cancel()
 
     @property
     def is_behind(self) -> bool:
@@ -113,7 +91,7 @@ class Cursor:
         """Whether the run makes no more steps."""
         if self.run_epoch == TRAINING_OVER or self.is_past_schedule:
             return True
-        return self._is_attached and 0 < self._setup.last_step <= self.progress.step
+        return self._is_attached and 0 < self.setup.last_step <= self.progress.step
 
     @property
     def is_past_schedule(self) -> bool:
@@ -124,34 +102,35 @@ class Cursor:
     @property
     def is_at_sync_step(self) -> bool:
         """Whether the framework has yet to validate or save the present replica."""
-        return self._backend.replicates and self._setup.sync_step() == self.progress.step
+        return self.backend.replicates and self.setup.sync_step() == self.progress.step
 
     @property
     def pads_windows(self) -> bool:
         """Whether dummies stand in for the other workers' micro-batches."""
-        return self._setup.has_own_loop and not (self._setup.division.keeps_iterations or self.follows_windows)
+        return self.setup.has_own_loop and not (self.setup.division.keeps_iterations or self.follows_windows)
 
     @property
     def slices_batches(self) -> bool:
         """Whether the run may divide one of the script's batches."""
-        return 2 * self._setup.division.min_samples <= self._setup.division.batch_size
+        return 2 * self.setup.division.min_samples <= self.setup.division.batch_size
 
     # ---- from an assignment to a window ----
 
     def next_window(self) -> Window | None:
         """Returns the first window of the next step."""
-        if self._setup.order and not self.has_had_window:
-            seeds = self._setup.order.count_foreign_seeds()
-            self._vote.begin_epoch(seeds, self._setup.settings.is_main_now and not self.is_behind)
-            if seeds and self._setup.order.shuffles and not self._backend.replicates:
-                self._backend.report(
+        if self.setup.order and not self.has_had_window:
+            seeds = self.setup.order.count_foreign_seeds()
+            self._vote.begin_epoch(seeds, self.setup.settings.is_main_now and not self.is_behind)
+            if seeds and self.setup.order.shuffles and not self.backend.replicates:
+                self.backend.report(
                     Effect.DIFFERENCE,
                     "random_draws",
                     "another loader has drawn seeds, so the shuffle differs from that alone",
                 )
         while assignment := self._next_assignment(may_read=True):
             if assignment is Pending.AUDIT:
-                return self._next_of_audit()
+                self.has_had_window = True
+                return self.audits.next_window()
             if assignment is Pending.SYNC:
                 return dataclasses.replace(
                     self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1
@@ -159,7 +138,7 @@ class Cursor:
             if self._is_past_stream(assignment):
                 continue
             if window := self._window(assignment):
-                return self._with_audit(window, assignment)
+                return self.audits.add_to(window, assignment)
         return None
 
     def await_window(self) -> bool:
@@ -171,21 +150,19 @@ class Cursor:
         if awaited := self.awaited:
             self.awaited = None
             return awaited
-        # A script may count its iterations, so its dry runs go on in the next epoch if this one is short.
-        is_full = self._setup.has_own_loop and self._dry_runs_in_epoch >= self._setup.epoch_steps
-        if self.is_in_epoch and (self.audited.dry_runs or self.audited.waiting) and not is_full:
+        if self.is_in_epoch and self.audits.has_window:
             return Pending.AUDIT
         while self.is_in_epoch and self.epoch >= max(self.progress.epoch, self.run_epoch):
             if may_read:
                 self._catch_up()
             if self.is_at_sync_step:
                 return Pending.SYNC
-            sync_step = self._setup.sync_step()
-            answer = self._backend.next(
+            sync_step = self.setup.sync_step()
+            answer = self.backend.next(
                 self.progress.epoch, self._epoch_end(), sync_step - self.progress.run_start if sync_step else 0
             )
             if isinstance(answer, Assignment):
-                self.audited.dry_runs.clear()
+                self.audits.drop_dry_runs()
                 self._apply_rule(answer.rule)
                 return answer
             if answer.reason in (Reason.AUDIT, Reason.CALIBRATE, Reason.SIT_OUT):
@@ -193,7 +170,7 @@ class Cursor:
                 return self._next_assignment(may_read)
             self._apply_pause(answer)
             has_reached_sync_step = sync_step and sync_step <= self.progress.step
-            if answer.reason is Reason.COMPLETE and has_reached_sync_step and self._backend.replicates:
+            if answer.reason is Reason.COMPLETE and has_reached_sync_step and self.backend.replicates:
                 continue
             if answer.reason is Reason.RESTORED:
                 continue
@@ -205,21 +182,29 @@ class Cursor:
         self.is_in_epoch = False
         return None
 
+    def _take_idle_order(self, pause: Pause) -> None:
+        self._apply_rule(pause.rule)
+        if pause.reason is Reason.SIT_OUT:
+            self.audits.cancel()
+        else:
+            kind = Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING
+            self.audits.begin_dry_runs(pause.audit, kind)
+
     def _catch_up(self) -> None:
         """Reads a stream up to the replica's step. Inside a step, that would make this worker seem slow."""
-        progress, stream = self.progress, self._setup.stream
+        progress, stream = self.progress, self.setup.stream
         if stream and progress.step > progress.epoch_start and self.epoch >= progress.epoch and not self.is_done:
             stream.window(progress.step - progress.epoch_start)
 
     def _epoch_end(self) -> int:
         """Returns the run's first step after the replica's epoch."""
-        if isinstance(self._setup.order, Order):
-            self._setup.order.measure(self.progress.epoch)
-        has_epochs = self._setup.order or self._setup.own_epoch_steps
-        end = self.progress.epoch_start + self._setup.epoch_steps if has_epochs else ENDLESS
+        if isinstance(self.setup.order, Order):
+            self.setup.order.measure(self.progress.epoch)
+        has_epochs = self.setup.order or self.setup.own_epoch_steps
+        end = self.progress.epoch_start + self.setup.epoch_steps if has_epochs else ENDLESS
         if (scheduled := self._replica.last_scheduled_step) is not None:
             end = min(end, scheduled)
-        return max(0, min(min(end, self._setup.last_step or end) - self.progress.run_start, ENDLESS))
+        return max(0, min(min(end, self.setup.last_step or end) - self.progress.run_start, ENDLESS))
 
     def _apply_rule(self, rule: PartRule) -> None:
         """Rounds the smallest part up to the rule's multiple.
@@ -228,13 +213,13 @@ class Cursor:
         of an epoch.
         """
         if rule != self.rule:
-            self.rule, division = rule, self._setup.division
+            self.rule, division = rule, self.setup.division
             division = dataclasses.replace(division, min_samples=self._rounded_up(division.min_samples))
-            self._setup = dataclasses.replace(self._setup, division=division)
+            self.setup = dataclasses.replace(self.setup, division=division)
 
     def _rounded_up(self, samples: int) -> int:
         multiple = self.rule.multiple
-        return min(-(-samples // multiple) * multiple, max(1, self._setup.division.batch_size))
+        return min(-(-samples // multiple) * multiple, max(1, self.setup.division.batch_size))
 
     def _apply_pause(self, pause: Pause) -> None:
         self._replica.skip_to(self.progress.run_start + pause.step)
@@ -245,7 +230,7 @@ class Cursor:
             # A replica from the start of the next epoch has the weights with which this epoch has ended.
             ends_epoch = (self.progress.epoch, self.progress.step) == (self.epoch + 1, self.progress.epoch_start)
             self.run_epoch = self.progress.epoch - 1 if ends_epoch else self.progress.epoch
-            if not self._setup.order and pause.step:  # A worker that starts again must not draw the same data again.
+            if not self.setup.order and pause.step:  # A worker that starts again must not draw the same data again.
                 offset_seeds(pause.step * 1009)
 
     def _is_past_stream(self, assignment: Assignment) -> bool:
@@ -256,40 +241,40 @@ class Cursor:
         """
         index = self.progress.run_start + assignment.step - self.progress.epoch_start
         return (
-            self._setup.stream is not None
+            self.setup.stream is not None
             and index > 0
             and not assignment.is_extra
-            and not self._setup.stream.window(index)
+            and not self.setup.stream.window(index)
         )
 
     def _window(self, assignment: Assignment) -> Window | None:
         """Returns None if the step aborts before the script has seen it."""
-        progress, order = self.progress, self._setup.order
+        progress, order = self.progress, self.setup.order
         if progress.lacks_checkpoint:
             raise NotFound(
                 "no worker of the run has loaded the script's checkpoint", "start the run on the machine that has it"
             )
         step = progress.run_start + assignment.step
         self._replica.skip_to(step)
-        if self.epoch > progress.epoch and self._setup.has_own_loop and self._backend.replicates:
+        if self.epoch > progress.epoch and self.setup.has_own_loop and self.backend.replicates:
             text = (
                 "a worker's loop was in a later epoch than the steps that it trained, "
                 "which matters if the script uses the epoch"
             )
-            self._backend.report(Effect.UNCHECKED, "other_epoch", text)
+            self.backend.report(Effect.UNCHECKED, "other_epoch", text)
         # A repeat needs a shared loader to read the same samples again, and an optimizer whose update the session can
         # suppress.
         can_redo = bool(assignment.exchange and order and self._replica.optimizers)
         is_repeatable = can_redo and not progress.carries_gradients
         if assignment.exchange and not is_repeatable:
-            assert self._backend.replicates
-            self._backend.pin_step()
+            assert self.backend.replicates
+            self.backend.pin_step()
         is_void = order is not None and step == progress.epoch_start and not self._agree_on_order(order, assignment)
         if is_void and is_repeatable:
-            assert self._backend.replicates
-            self._backend.abort_step()
+            assert self.backend.replicates
+            self.backend.abort_step()
             return None
-        if isinstance(order, Order) and step == progress.epoch_start and not is_void and self._backend.replicates:
+        if isinstance(order, Order) and step == progress.epoch_start and not is_void and self.backend.replicates:
             order.move_script_generators(progress.epoch)
         iterations = self._iterations(assignment)
         if is_repeatable:
@@ -301,13 +286,13 @@ class Cursor:
         index = step - progress.epoch_start
         kind = Kind.EXTRA if assignment.is_extra else Kind.STEP
         window = Window(kind, step, progress.epoch, index, iterations, assignment, start, rule=self.rule)
-        if self._setup.stream and not assignment.is_extra and step + 1 != self._setup.last_step:
+        if self.setup.stream and not assignment.is_extra and step + 1 != self.setup.last_step:
             # The adapters must know whether this step is the epoch's last.
-            self._setup.stream.window(window.index + 1)
+            self.setup.stream.window(window.index + 1)
         # A script may look at its first batch early.
-        if isinstance(order, Order) and window.index + 1 in (2, self._setup.epoch_steps):
-            for name, text in order.differences(progress.epoch, self._setup.division.accumulation):
-                self._backend.report(Effect.DIFFERENCE, name, text)
+        if isinstance(order, Order) and window.index + 1 in (2, self.setup.epoch_steps):
+            for name, text in order.differences(progress.epoch, self.setup.division.accumulation):
+                self.backend.report(Effect.DIFFERENCE, name, text)
         self.has_had_window = True
         return window
 
@@ -320,48 +305,46 @@ class Cursor:
         return count is not None
 
     def _iterations(self, assignment: Assignment) -> list[Iteration]:
-        if self._setup.settings.code:  # Each window is one partition.
+        if self.setup.settings.code:  # Each window is one partition.
             return self._partition_iterations(assignment.parts[0])
         division = self._division()
-        if self._setup.order:
-            iterations = division.iterations(
-                assignment, self._batches_of, self._setup.dummy_batch(self.progress.epoch)
-            )
+        if self.setup.order:
+            iterations = division.iterations(assignment, self.batches_of, self.setup.dummy_batch(self.progress.epoch))
             if assignment.push and division.keeps_iterations and division.accumulation > 1:
-                iterations = division.as_one_gradient(iterations, len(self._batches_of(assignment.parts[0].step)))
-            return self._cut(iterations)
+                iterations = division.as_one_gradient(iterations, len(self.batches_of(assignment.parts[0].step)))
+            return self.cut(iterations)
         weight = sum(part.end - part.begin for part in assignment.parts) / division.units
         return [Iteration(None, weight)]
 
     def _partition_iterations(self, part: Part) -> list[Iteration]:
-        setup, seed = self._setup, mix_seed(self._setup.settings.seed, *part)
+        setup, seed = self.setup, mix_seed(self.setup.settings.seed, *part)
         assert setup.order, "a gradient code needs a shared loader"
-        return self._division().partition(part, seed, self._batches_of, setup.order.any_batch(self.progress.epoch))
+        return self._division().partition(part, seed, self.batches_of, setup.order.any_batch(self.progress.epoch))
 
     def _division(self) -> Division:
         """Returns the division of real steps.
 
         An audit's readings take no batch statistics, so `min_part` does not limit them.
         """
-        division = self._setup.division
+        division = self.setup.division
         min_samples = max(division.min_samples, self._rounded_up(self.rule.min_part))
         return dataclasses.replace(division, min_samples=min_samples, pads_window=self.pads_windows)
 
-    def _cut(self, iterations: list[Iteration]) -> list[Iteration]:
-        cutter = self._setup.cutter
-        if cutter.limit and self._setup.can_cut:
+    def cut(self, iterations: list[Iteration]) -> list[Iteration]:
+        cutter = self.setup.cutter
+        if cutter.limit and self.setup.can_cut:
             return cutter.cut(iterations, self._division().min_samples)
         return iterations
 
-    def _batches_of(self, run_step: int) -> Sequence[Any]:
-        assert self._setup.order
-        progress, count = self.progress, self._setup.division.accumulation
-        if isinstance(self._setup.order, Stream):
-            return self._setup.order.window(progress.run_start + run_step - progress.epoch_start)
-        epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self._setup.epoch_steps)
-        if epochs and self._setup.order.run_seed is None:
+    def batches_of(self, run_step: int) -> Sequence[Any]:
+        assert self.setup.order
+        progress, count = self.progress, self.setup.division.accumulation
+        if isinstance(self.setup.order, Stream):
+            return self.setup.order.window(progress.run_start + run_step - progress.epoch_start)
+        epochs, index = divmod(progress.run_start + run_step - progress.epoch_start, self.setup.epoch_steps)
+        if epochs and self.setup.order.run_seed is None:
             return []  # The script has left that epoch early.
-        return self._setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
+        return self.setup.order.batches(progress.epoch + epochs)[index * count : (index + 1) * count]
 
     # ---- other windows, and reading ahead ----
 
@@ -371,15 +354,15 @@ class Cursor:
         A script may skip by what it sees, as in `if loss > 10: continue`. In the repeat each script sees all samples,
         so all decide alike. Only the worker of the first part has weight, so each sample counts once.
         """
-        assignment, division = window.assignment, self._setup.division
+        assignment, division = window.assignment, self.setup.division
         assert assignment
         decides = any(part.step == assignment.step and part.begin == 0 < part.end for part in assignment.parts)
         parts: Sequence[Part] = [Part(assignment.step, 0, division.units)]
-        if 0 < self._setup.cutter.limit < division.batch_size:
+        if 0 < self.setup.cutter.limit < division.batch_size:
             parts = assignment.parts if decides else []
             if decides:
                 report_disagreement(
-                    self._backend, "a worker has skipped its part, and the whole batch does not fit into memory"
+                    self.backend, "a worker has skipped its part, and the whole batch does not fit into memory"
                 )
         iterations = self._iterations(dataclasses.replace(assignment, parts=parts))
         iterations = [dataclasses.replace(one, weight=one.weight if decides else 0.0) for one in iterations]
@@ -389,7 +372,7 @@ class Cursor:
         """Returns a window without weight. By default it has as many iterations as the script expects in a step."""
         if self.is_past_schedule:
             self._count_dummy_past_schedule()
-        division = self._setup.division
+        division = self.setup.division
         batch = self._dummy_batch(may_shrink=bool(iterations) or self.rule.has_passed_audit)
         if not iterations:
             expects_all_batches = division.keeps_iterations or self.pads_windows
@@ -400,11 +383,11 @@ class Cursor:
 
     def _dummy_batch(self, may_shrink: bool) -> Any:
         """Returns the indices of a dummy's batch, or None without a loader."""
-        division, cutter = self._setup.division, self._setup.cutter
-        batch = self._setup.dummy_batch(self.progress.epoch)
+        division, cutter = self.setup.division, self.setup.cutter
+        batch = self.setup.dummy_batch(self.progress.epoch)
         if batch is None:
             return None
-        if may_shrink and not self._setup.settings.policy:  # The other workers wait for these dummies.
+        if may_shrink and not self.setup.settings.policy:  # The other workers wait for these dummies.
             batch = division.shrink(batch)
         if cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
@@ -427,18 +410,18 @@ class Cursor:
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
         if window.is_dry_run:
-            return itertools.chain(own, *(later.iterations for later in self.audited.dry_runs[1:]))
-        later = self._backend.upcoming(window.assignment) if window.assignment else iter(())
+            return itertools.chain(own, *(later.iterations for later in self.audits.later_dry_runs))
+        later = self.backend.upcoming(window.assignment) if window.assignment else iter(())
         steps: Iterator[Assignment] = itertools.takewhile(lambda upcoming: upcoming.step < self._epoch_end(), later)
         if self._is_divided_by_cost(window):  # This worker may get any micro-batch, and the reader skips the others.
             steps = (
-                dataclasses.replace(guess, parts=[Part(guess.step, 0, self._setup.division.units)]) for guess in steps
+                dataclasses.replace(guess, parts=[Part(guess.step, 0, self.setup.division.units)]) for guess in steps
             )
         return itertools.chain(own, itertools.chain.from_iterable(map(self._iterations, steps)))
 
     def _is_divided_by_cost(self, window: Window) -> bool:
         is_exact = window.assignment is not None and window.assignment.mode == "exact"
-        return is_exact and self._setup.costs is not None and all(one.weight == 1 for one in window.iterations)
+        return is_exact and self.setup.costs is not None and all(one.weight == 1 for one in window.iterations)
 
     # ---- epochs ----
 
@@ -446,13 +429,13 @@ class Cursor:
         is_ahead_of_replica = epoch > self.epoch > self.progress.epoch
         if not self._is_attached:
             self.progress.epoch = epoch
-        elif is_ahead_of_replica and self._backend.replicates and not self._setup.settings.is_main_now:
+        elif is_ahead_of_replica and self.backend.replicates and not self.setup.settings.is_main_now:
             # A script that is ahead must not make the run skip epochs.
             self._advance_epoch(self.progress.epoch + 1, skipped=0)
         elif epoch > self.progress.epoch:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
-        self._dry_runs_in_epoch = 0
+        self.audits.begin_epoch()
 
     def pass_counted_epochs(self, own_steps: int, epoch_steps: int) -> None:
         """The script has chosen its first epoch by its own count, but its checkpoint has more steps.
@@ -480,14 +463,14 @@ class Cursor:
 
     def _advance_epoch(self, epoch: int, skipped: int) -> None:
         progress = self.progress
-        if self._backend.replicates:
+        if self.backend.replicates:
             start = progress.step
         else:  # On the parameter server each epoch has its full length, wherever this script has left its loop.
-            start = progress.epoch_start + (epoch - progress.epoch) * self._setup.epoch_steps
-        if isinstance(self._setup.order, Stream):
-            start = progress.epoch_start + self._leave_stream(self._setup.order)
-        elif self._setup.order and progress.step > progress.epoch_start:
-            self._setup.order.advance(progress.epoch)
+            start = progress.epoch_start + (epoch - progress.epoch) * self.setup.epoch_steps
+        if isinstance(self.setup.order, Stream):
+            start = progress.epoch_start + self._leave_stream(self.setup.order)
+        elif self.setup.order and progress.step > progress.epoch_start:
+            self.setup.order.advance(progress.epoch)
         progress.epoch, progress.epoch_start = epoch, start
         for schedule in self._replica.schedules:
             schedule.skip_epochs(skipped)
@@ -500,15 +483,15 @@ class Cursor:
         steps = self.progress.step - self.progress.epoch_start
         if steps:
             stream.look_for_end(steps)
-        if not steps or (steps < self._setup.epoch_steps and not self._backend.replicates):
+        if not steps or (steps < self.setup.epoch_steps and not self.backend.replicates):
             return 0
-        steps = min(steps, self._setup.epoch_steps)
+        steps = min(steps, self.setup.epoch_steps)
         stream.advance(steps)
         return steps
 
     def enter_loop(self) -> None:
-        if self._setup.settings.rank and isinstance(self._setup.order, Order) and self._backend.replicates:
-            self._setup.order.enter_loop()
+        if self.setup.settings.rank and isinstance(self.setup.order, Order) and self.backend.replicates:
+            self.setup.order.enter_loop()
 
     def leave_epoch(self) -> None:
         if self.is_in_epoch and self._is_attached:
@@ -518,10 +501,9 @@ class Cursor:
 
     def flush(self) -> None:
         """Withdraws a step that has not begun, and merges the local steps."""
-        if self.audited.waiting:
-            self.audited = AuditState()
+        self.audits.withdraw_step()
         while True:
-            answer = self._backend.flush()
+            answer = self.backend.flush()
             self._apply_pause(answer)
             if answer.reason is not Reason.RESTORED:
                 return
@@ -529,208 +511,13 @@ class Cursor:
     def end_loop(self) -> None:
         has_seen_epoch = self.has_had_window and not self.is_behind and self.progress.step > self.progress.epoch_start
         # Under a policy, nobody votes on the shuffle.
-        if self._setup.order and has_seen_epoch and self._backend.replicates:
-            self._vote.end_epoch(self.progress.foreign_seeds, self._setup.order.shuffles)
-        if self._setup.reader:
-            self._setup.reader.end_epoch()
-        if isinstance(self._setup.order, Order):
-            self._setup.order.leave_loop()
+        if self.setup.order and has_seen_epoch and self.backend.replicates:
+            self._vote.end_epoch(self.progress.foreign_seeds, self.setup.order.shuffles)
+        if self.setup.reader:
+            self.setup.reader.end_epoch()
+        if isinstance(self.setup.order, Order):
+            self.setup.order.leave_loop()
 
     def stop(self) -> None:
         """Ends the epoch, and does not tell the run."""
         self.is_in_epoch, self.awaited = False, None
-
-    # ---- audits ----
-
-    def _with_audit(self, window: Window, assignment: Assignment) -> Window | None:
-        """Adds the assignment's audit, if it has one, and returns the window to run first.
-
-        Under a framework, dry runs come before the step. A script's own loop may count its iterations, so it gets no
-        further windows. There, a worker without a part computes one task of the audit in place of its dummy
-        iterations.
-        """
-        audit = assignment.audit
-        if not audit.number:
-            return window
-        window = dataclasses.replace(window, audit=audit)
-        batches = self._batches_of(assignment.step)
-        order = self._setup.order
-        if isinstance(order, Order):
-            self._begin_audit(audit, order.batches(window.epoch), window.index * self._setup.division.accumulation)
-        else:
-            self._begin_audit(audit, batches, 0)
-        if not self._setup.has_own_loop:
-            self.audited.waiting, self.audited.waits_since = window, time.perf_counter()
-            self._queue_dry_runs(audit, Kind.DRY_READING)
-            return self._next_of_audit()
-        if assignment.parts:
-            return window
-        for task in audit.tasks:
-            if iterations := self._reading_iterations(task, batches):
-                return dataclasses.replace(window, kind=Kind.READING, iterations=iterations, task=task)
-            self._decline(task, Kind.READING)
-        return dataclasses.replace(window, iterations=self._pad_with_dummies(window.iterations, len(batches)))
-
-    def _take_idle_order(self, pause: Pause) -> None:
-        self._apply_rule(pause.rule)
-        if pause.reason is Reason.SIT_OUT:
-            self.audited = AuditState()
-        else:
-            kind = Kind.CALIBRATION if pause.reason is Reason.CALIBRATE else Kind.DRY_READING
-            self._begin_dry_runs(pause.audit, kind)
-
-    def _begin_dry_runs(self, audit: Audit, kind: Kind) -> None:
-        """Queues the dry runs of a background audit or a calibration.
-
-        The batches are arbitrary, because this worker may not know the run's order of the data yet. It takes them from
-        the middle of the epoch, because some samplers put the longest batch first.
-        """
-        order, epoch = self._setup.order, self.progress.epoch
-        if order is None:  # A script without a loader has no batches for dry runs.
-            return
-        if isinstance(order, Stream):
-            self._begin_audit(audit, [order.any_batch(epoch)] * min(order.accumulation, order.length), 0)
-        else:
-            self._begin_audit(audit, order.any_batches(epoch), order.length // 2)
-        self._queue_dry_runs(audit, kind)
-
-    def _begin_audit(self, audit: Audit, batches: Sequence[Any], first: int) -> None:
-        """Takes the candidates from `first` on.
-
-        It leaves out the last batch if it can, because that one may be short.
-        """
-        if audit.number != self.audited.number or not audit.number:
-            division = self._setup.division
-            count = len(batches) - 1 if len(batches) > division.accumulation else len(batches)
-            candidates = [
-                batches[(first + number) % count]
-                for number in range(min(count, _SURVEYED_WINDOWS * division.accumulation))
-            ]
-            self.audited = AuditState(audit.number, candidates, self.rule.multiple)
-
-    def _queue_dry_runs(self, audit: Audit, kind: Kind) -> None:
-        for task in audit.tasks:
-            batches = self._audited_batches()
-            iterations = [dataclasses.replace(one, updates=False) for one in self._reading_iterations(task, batches)]
-            if iterations:
-                window = Window(
-                    kind, 0, 0, 0, iterations, rule=self.rule, audit=audit, task=task, audited_batches=len(batches)
-                )
-                self.audited.dry_runs.append(window)
-            else:
-                self._decline(task, kind)
-
-    def _decline(self, task: AuditTask, kind: Kind) -> None:
-        """Gives an empty answer to a task that does not fit the batch."""
-        assert self._backend.replicates
-        if kind is Kind.CALIBRATION:
-            self._backend.send_calibrated(task.number, 0)
-        else:
-            self._backend.send_projection(Projection(self.audited.number, task.number))
-
-    def _reading_iterations(self, task: AuditTask, batches: Sequence[Any]) -> list[Iteration]:
-        """Returns the iterations of a task, in a step that has these batches. A task that does not fit has none."""
-        audited, division = self._audited_batches(), self._setup.division
-        if not audited:
-            return []
-        part = self._part_of_task(task, audited)
-        iterations = division.iterations(Assignment(0, "exact", [part]), lambda _: audited, audited[0])
-        if task.swaps and iterations:
-            iterations = self._swapped(iterations, task.swaps)
-        # All workers of a step must exchange equally often. And a short batch may be too small for two parts.
-        if self._layout(batches) != self._layout(audited):
-            return []
-        if not any(one.weight for one in iterations):
-            return []
-        return self._pad_with_dummies(self._cut(iterations), len(batches))
-
-    def _part_of_task(self, task: AuditTask, audited: Sequence[Sized]) -> Part:
-        """Returns the task's positions. It stretches them in a short window, so that a small audit does not shrink."""
-        division = self._setup.division
-        if not division.batch_size:
-            return Part(0, task.begin, task.end)
-        samples = max(map(len, audited)) if division.keeps_iterations else sum(map(len, audited))
-        front = min(samples, max(contrast.FRONT, 3 * division.min_samples))
-
-        def stretched(position: int) -> int:
-            return max(position, min(position, front) * division.units // max(1, samples))
-
-        return Part(0, stretched(task.begin), stretched(task.end))
-
-    def _layout(self, batches: Sequence[Sized]) -> tuple[int, bool]:
-        """Returns the number of batches, and whether they are divisible batches of one size."""
-        if not self._setup.division.batch_size:
-            return len(batches), False
-        return len(batches), len(set(map(len, batches))) == 1
-
-    def _swapped(self, iterations: list[Iteration], swaps: int) -> list[Iteration]:
-        """Swaps what the run may give to different workers: samples, or else whole micro-batches.
-
-        Returns nothing if it can do neither.
-        """
-        division, group = self._setup.division, self._group()
-        if not self.slices_batches:
-            if len(iterations) <= 1 or division.keeps_iterations:
-                return []
-            swapped = contrast.swap(iterations, 1, swaps)
-            return [dataclasses.replace(new, exchanges=old.exchanges) for old, new in zip(iterations, swapped)]
-
-        def with_swapped_samples(one: Iteration) -> Iteration:
-            if len(one.indices) < 2 * group:
-                return one
-            return dataclasses.replace(one, indices=contrast.swap(one.indices, group, swaps))
-
-        if len(iterations[0].indices) < 2 * group:  # A swap needs two groups of samples.
-            return []
-        return [with_swapped_samples(one) for one in iterations]
-
-    def _group(self) -> int:
-        """Returns the number of neighbouring samples that an audit keeps together."""
-        order = self._setup.order
-        has_no_pairs = isinstance(order, Order) and order.has_random_neighbours
-        return 1 if has_no_pairs else math.lcm(2, self.audited.multiple)
-
-    def _audited_batches(self) -> Sequence[Any]:
-        audited, setup = self.audited, self._setup
-        if not audited.batches:
-            batches = audited.candidates
-            if audited.number and setup.reader and setup.division.batch_size:
-                # The survey only makes the audit more sensitive. If it fails, the batches keep their order.
-                with contextlib.suppress(Exception):
-                    indices = list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES))
-                    traits = watchdog.load(setup.reader.survey, indices)
-                    batches = contrast.arrange(batches, traits, self._group(), audited.number)
-            audited.batches = batches[: setup.division.accumulation]
-        return audited.batches
-
-    def _pad_with_dummies(self, iterations: list[Iteration], count: int) -> list[Iteration]:
-        """Fills a window of a script's own loop up to `count` iterations.
-
-        The dummies come last, which moves the real batches to other positions. So the audit detects a loop that picks
-        data by position. A loop that follows its windows needs them only until an audit has passed. On a slow worker
-        they take most of an audit's time.
-        """
-        if not self._setup.has_own_loop or self._setup.division.keeps_iterations:
-            return iterations
-        if self.follows_windows and self.rule.has_passed_audit:
-            return iterations
-        dummy = Iteration(self._setup.division.shrink(iterations[0].indices), 0.0)
-        iterations = iterations + [dummy] * (count - len(iterations))
-        return [
-            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
-        ]
-
-    def _next_of_audit(self) -> Window | None:
-        audited, self.has_had_window = self.audited, True
-        window = audited.waiting
-        if audited.dry_runs:
-            index = window.index if window else 0
-            return dataclasses.replace(audited.dry_runs[0], step=self.progress.step, epoch=self.epoch, index=index)
-        if window and window.assignment and window.assignment.exchange:
-            window.assignment.exchange.count_overhead(time.perf_counter() - audited.waits_since)
-        audited.waiting = None
-        return window
-
-    def end_dry_run(self) -> None:
-        del self.audited.dry_runs[:1]
-        self._dry_runs_in_epoch += 1

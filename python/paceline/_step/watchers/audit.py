@@ -272,7 +272,7 @@ class Auditor(Watcher):
             self._backend.send_calibrated(window.task.number, nanoseconds)
         step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:
-            self._cursor.end_dry_run()
+            self._cursor.audits.end_dry_run()
             clock.take()  # The script alone would not have made this window.
 
     @contextlib.contextmanager
