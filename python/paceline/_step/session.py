@@ -45,12 +45,9 @@ from paceline._data.division import Iteration
 from paceline._data.order import Order
 from paceline._patches import files
 from paceline._state.components import Components
-from paceline._state.edits import Edits
 from paceline._state.replica import Framework, Progress, Record, Replica
-from paceline._state.schedule_end import known_end
-from paceline._state.schedules import Schedule, Scheduler
-from paceline._state.tensors import FlatModel
-from paceline._step import telemetry
+from paceline._state.schedules import Scheduler
+from paceline._step import assembly, telemetry
 from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
 from paceline._step.membership import Connect, Membership, connect
@@ -311,62 +308,28 @@ class Session:
         return self.phase
 
     def _make_replica(self) -> Replica:
-        components = self.components
-        model = FlatModel(components.models, components.optimizers, frozen_models=components.frozen_models())
-        setup = self.setup = self.setup.with_model(model, components.optimizers)
-        self.progress.lacks_checkpoint = setup.lacks_checkpoint
-        self.progress.run_start -= setup.phase.first_step
-        schedules = [self._update_guard.guard_scheduler(scheduler) for scheduler in components.schedulers]
-        return Replica(
-            model,
-            components.optimizers,
-            schedules,
-            components.scalers,
-            setup.order,
-            self.progress,
-            setup.after_refresh,
-            components.averages,
-            list(components.wrappers.values()),
-            Edits(components.optimizers, schedules, setup.editable_settings),
-            schedule_end=self._schedule_end(schedules),
-        )
-
-    def _schedule_end(self, schedules: Sequence[Schedule]) -> int | None:
-        """A loop that stops by its own count would train past its schedule, where a cosine rises again.
-
-        Other loops end as alone.
-        """
-        end = known_end(schedules[0].scheduler) if self.setup.has_lagging_counter and len(schedules) == 1 else None
-        if end is None or end < schedules[0].steps:  # The script has resumed beyond the end on purpose.
-            return None
-        return self.progress.step + end - schedules[0].steps
+        replica = assembly.make_replica(self.setup, self.components, self.progress, self._update_guard)
+        self.setup = self.setup.with_model(replica.model, replica.optimizers)
+        return replica
 
     def _follow_new_parameters(self) -> None:
         """Begins a new phase if further parameters train, for example after the script has unfrozen a layer.
 
-        The training goes on. The workers still exchange all earlier parameters, also those that are frozen now.
+        The training goes on.
         """
-        replica, components, progress, old = self.replica, self.components, self.progress, self.replica.model
+        replica, old = self.replica, self.replica.model
         if not old.has_grown():
             return
         self.cursor.flush()
         self._join().close()
         for parameter in () if self.has_committed else old.added:  # The rollback of the last step did not cover them.
             parameter.grad = None
-        components.add_newer()
-        self._update_guard.guard_optimizers()
-        replica.schedules += map(self._update_guard.guard_scheduler, components.schedulers[len(replica.schedules) :])
-        trained = {*old.parameters, *old.added}
-        replica.set_model(FlatModel(components.models, components.optimizers, trained, components.frozen_models()))
-        replica.mark_trained()
-        growth, step = self.setup.phase.growth + len(old.added), progress.step - progress.run_start
+        phase = assembly.grow_replica(replica, self.components, self._update_guard, self.setup.phase)
         # Another script runs the hooks that have added these parameters only if the run sends it past this epoch.
-        is_from_start = self.setup.starts_epochs_after_wait and not self.cursor.has_had_window
-        epoch = progress.epoch + 1 if is_from_start else progress.epoch
-        phase = self.setup.phase._replace(growth=growth, step=step, epoch=epoch)
-        if is_from_start:
+        if self.setup.starts_epochs_after_wait and not self.cursor.has_had_window:
+            phase = phase._replace(epoch=phase.epoch + 1)
             self.cursor.forget_run_epoch()
-        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, components.optimizers)
+        self.setup = dataclasses.replace(self.setup, phase=phase).with_model(replica.model, self.components.optimizers)
         self.phase = OpenPhase(
             self.setup, self._membership.enroll(self.setup, replica), replica, self.cursor, self.counters
         )
