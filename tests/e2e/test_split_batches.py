@@ -172,7 +172,8 @@ def test_a_batch_that_must_stay_whole_trains_alone_and_the_hint_works(tmp_path):
     done = run_script("train.py", options=["-n", 2, "--merge", "--step-floor-ms", 30, *NO_TAKEOVER], cwd=tmp_path)
     assert done.returncode == 0 and "trains alone, because its batch cannot be divided" in done.stderr, done.stderr
     hint = "--sync elastic_bsp --split-batches off"
-    assert hint in done.stderr
+    assert 0 < done.stderr.find("With --split-batches on") < done.stderr.find(hint), done.stderr
+    assert "its own log lines are stale" in done.stderr
     _, summary, _ = run(tmp_path, CONTRASTIVE, "-n", 2, "--step-floor-ms", 30, *NO_TAKEOVER, engine=hint.split())
     assert summary["policy"] == "elastic_bsp" and summary["workers"] == 2
 

@@ -23,6 +23,11 @@ std::optional<Plan> choose_together(const PlannerInput& input,
 inline constexpr std::string_view kNetworkObstacle =
     "a larger batch or a faster network would help";
 
+// The first hint if the samples of a batch affect each other. Most such recipes were made for DDP.
+inline constexpr std::string_view kCoupledSamplesHint =
+    "With --split-batches on, the workers split it as DDP does, which suits mixup but changes the "
+    "training";
+
 // The hint if workers are idle because the batch cannot be divided. The parameter server makes no
 // audits, so the user must tell it to keep the batches whole.
 inline constexpr std::string_view kWholeBatchHint =

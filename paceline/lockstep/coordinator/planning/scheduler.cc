@@ -579,7 +579,12 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
                 refusal,
                 is_logged ? refusal : explained_.logged_refusal};
   std::string reason = explain(planner_input_, candidates, plan_);
-  if (is_stuck) reason += cat(". ", kWholeBatchHint);
+  if (is_stuck) {
+    reason += ". An idle worker has old weights, so its own log lines are stale";
+    if (run_.progress.rule().audit_result == protocol::AuditResult::Differs)
+      reason += cat(". ", kCoupledSamplesHint);
+    reason += cat(". ", kWholeBatchHint);
+  }
   run_.metrics.set_reason(std::move(reason));
   if (is_logged) run_.out.log(Level::Info, run_.stats.lockstep->reason);
 }
