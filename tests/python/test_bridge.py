@@ -48,7 +48,7 @@ def test_each_value_of_an_enum_is_bound(bound, header, name):
 def test_each_field_of_an_assignment_is_bound():
     text = re.sub(r"//.*", "", (ROOT / "paceline/lockstep/worker/script_state.h").read_text())
     fields = set(re.findall(r"(\w+)(?: = .*)?;", text.split("struct Assignment {")[1].split("\n}")[0]))
-    assert fields - set(dir(_worker.Position)) == {"cost"}, "only the C++ worker needs the cost"
+    assert fields - set(dir(_worker.Position)) == set()
 
 
 def test_the_module_exports_none_of_its_libraries():
