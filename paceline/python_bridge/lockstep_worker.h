@@ -134,12 +134,6 @@ class LockstepWorker {
     use_locked([&](Worker& worker) { worker.loop().end_step({sample.begin(), sample.end()}); });
   }
 
-  // A step floor emulates a slow script, so the waits for it count as the script's time.
-  void end_lap(double seconds, double age) PACELINE_EXCLUDES(mutex_) {
-    if (step_floor_ != Duration{}) seconds = HUGE_VAL;
-    use([&](Worker& worker) { worker.loop().end_lap(seconds, from_seconds(age)); });
-  }
-
   // Sends a Projection or a Calibrated. No task sleeps for the floor, but its time must predict
   // that of a step.
   template <typename Answer>

@@ -214,7 +214,6 @@ void bind_loop(LockstepClass& type) {
             });
           },
           kNoGil)
-      .def("end_lap", &LockstepWorker::end_lap, "seconds"_a, "age"_a, kNoGil)
       .def("drain", &LockstepWorker::drain, kNoGil,
            "Leaves the run after the present step. Any thread may call this.")
       .def("ending", &LockstepWorker::ending, kNoGil, "Call it after `Action.OVER`.")
@@ -436,13 +435,7 @@ void bind_messages(LockstepClass& type) {
             return buffer_of(
                 self.get([](Worker& worker) { return worker.link().take_evaluation(); }));
           },
-          kNoGil, kKeepsWorker)
-      .def(
-          "count_saved",
-          [](LockstepWorker& self, double seconds) {
-            self.use([&](Worker& worker) { worker.loop().count_saved(seconds); });
-          },
-          "seconds"_a, kNoGil);
+          kNoGil, kKeepsWorker);
 }
 
 // The script all-reduces its gradients in a process group. Any thread may call the last four.

@@ -45,9 +45,19 @@ def metrics(history):
 
 @pytest.fixture
 def run(monkeypatch):
+    """`helped` has the steps after which the main worker has used a helper's result."""
+    from paceline._adapters.trainer_evaluation import _Lead
+
+    def from_helper(lead, *arguments):
+        if (outputs := original(lead, *arguments)) is not None:
+            run.helped.add(lead._session.progress.step)
+        return outputs
+
+    original = _Lead._from_helper
+    monkeypatch.setattr(_Lead, "_from_helper", from_helper)
     monkeypatch.setattr("statistics.median", lambda _: 1.0)  # Both workers seem equally fast.
     run = fake_run(lambda _: [8, 4])
-    run.shares_evaluations = True
+    run.shares_evaluations, run.helped = True, set()
     return run
 
 
@@ -137,7 +147,7 @@ def test_the_main_worker_takes_only_results_that_equal_its_own(tmp_path, run, ch
 
     alone = script()
     assert run.train(script, 2) == [pytest.approx(alone, rel=1e-5)] * 2
-    assert {step for step, seconds in run.saved if seconds} == ({2, 4} if change in SHARED else set())
+    assert run.helped == ({2, 4} if change in SHARED else set())
 
 
 @pytest.mark.parametrize("has_metrics", [False, True])
@@ -162,7 +172,7 @@ def test_a_helper_sends_no_labels_and_only_the_outputs_that_its_own_script_needs
     assert results and all(
         output_bytes(labels) == 0 and (logits is not None) == has_metrics for _, logits, labels in results
     )
-    assert any(seconds for _, seconds in run.saved) == has_metrics
+    assert bool(run.helped) == has_metrics
 
 
 def test_a_helper_drops_a_withdrawn_batch_between_two_layers(tmp_path, run):
@@ -185,7 +195,7 @@ def test_a_helper_drops_a_withdrawn_batch_between_two_layers(tmp_path, run):
 
     begun = []
     run.train(script, 2)
-    assert begun and run.saved == [(2, 0), (4, 0)]
+    assert begun and not run.helped
 
 
 def test_a_worker_that_is_killed_in_an_evaluation_changes_no_metric(tmp_path):

@@ -23,7 +23,6 @@ from paceline._base.backend import (
     AuditResult,
     Vote,
 )
-from paceline._base.clock import clock
 from paceline._agreement.batching import Batching
 from paceline._state import instances
 from paceline._base.environment import Settings
@@ -98,7 +97,7 @@ class FakeRun:
         self.shares, self.aborts, self.replays, self.repeated = shares, dict(aborts), dict(replays), set()
         self.findings, self.votes = {}, {}
         self.decisions, self.main_step = None, -1  # The main worker's last record, and the last step that it has got.
-        self.saved, self.inboxes = [], collections.defaultdict(list)
+        self.inboxes = collections.defaultdict(list)
         # If it is set, a helper does all its tasks as soon as the main worker has sent them.
         self.shares_evaluations = False
         self.baton = threading.Condition()
@@ -152,10 +151,8 @@ class FakeRun:
         own, hooks = Generators().states(), torch.nn.modules.module._global_forward_pre_hooks
         own_hooks, own_norm, torch.batch_norm = dict(hooks), torch.batch_norm, BATCH_NORM
         hooks.clear()
-        was_overhead = clock.switch(False)
         self.baton.notify_all()
         assert self.baton.wait_for(lambda: self.errors or is_ready(), conftest.DEADLINE) and not self.errors
-        clock.switch(was_overhead)
         hooks.update(own_hooks)
         torch.batch_norm = own_norm
         Generators().load(own)
@@ -299,9 +296,6 @@ class FakeBackend:
 
     def take_evaluations(self):
         return [states.load(states.unpack(message)) for message in self.run.inboxes.pop(self.rank, [])]
-
-    def count_saved(self, seconds):
-        self.run.saved.append((self.step, seconds))
 
     def share_decisions(self):
         self.run.decisions = self.replica.decisions

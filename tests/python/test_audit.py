@@ -8,7 +8,6 @@ import torch
 from fake_run import FakeBackend, FakeRun
 from paceline._adapters.loops import LoaderLoop
 from paceline._base.backend import Audit, AuditTask, Effect, Pause, Reason, AuditResult
-from paceline._base.clock import clock
 from paceline._data import contrast
 from paceline._data.draws import Draws
 from paceline._state.stash import WeightStash
@@ -176,7 +175,7 @@ def test_a_calibration_changes_nothing_and_gives_the_time_of_each_window(monkeyp
         return mean(model, x)
 
     samples = []
-    monkeypatch.setattr(clock, "_now", lambda: sum(samples))
+    monkeypatch.setattr("paceline._step.gradients.GradientAverager.work_time", lambda _: sum(samples))
     run = FakeRun(lambda step: [16] if step < 3 else [10, 6], calibrations=1)
     for weights in run.train(lambda session: train(session, loss), 2):
         torch.testing.assert_close(weights, train(None))

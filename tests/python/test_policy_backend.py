@@ -16,7 +16,6 @@ from paceline._engines import policy
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
-from paceline._engines.stopwatch import Stopwatch
 from paceline._state.schedule_end import known_end
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
@@ -74,11 +73,11 @@ def usual_clipping(monkeypatch):
             monkeypatch.setattr(torch.nn.utils, name, getattr(torch.nn.utils, name))
 
 
-def connect(monkeypatch, positions, *objects, batch_size=1):
+def connect(monkeypatch, positions, *objects, batch_size=1, rank=1):
     servers = FakeServers(positions, {"step": 0, "epoch": 0})
     monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
-    session = Session(Settings(rank=1, policy="asp"))
+    session = Session(Settings(rank=rank, policy="asp"))
     session.add(*objects)
     session.use_loader(torch.utils.data.DataLoader(range(10 * batch_size), batch_size))
     session.begin_epoch()
@@ -259,16 +258,21 @@ def test_an_impossible_hyperparameter_is_named(key, value):
         servers.hyperparameters()
 
 
-def test_the_time_alone_counts_the_fixed_time_of_parts_and_other_work_once():
-    """A whole batch takes 1 + 4 s, and the rest of the loop's body 2 s."""
-    stopwatch = Stopwatch()
-    for lap, share in enumerate(([0.25] * 7 + [0.125]) * 4):
-        # a cold start, and a validation before a step
-        stopwatch.add_part(1 + 4 * share + {0: 2, 5: 30}.get(lap, 0), share)
-        stopwatch.add_rest(2 + {12: 400}.get(lap, 0))
-    stopwatch.add_outside(5000)
-    assert stopwatch.step_seconds == pytest.approx(7)
-    assert stopwatch.side_seconds == pytest.approx(5432, abs=0.5)
+def test_the_time_alone_ignores_waits_and_the_warm_up(monkeypatch):
+    """Half a batch takes 2 s, the rest of the loop's body 1 s, and each answer of the run 100 s."""
+    spent = []
+    monkeypatch.setattr(policy.time, "perf_counter", lambda: sum(spent))
+    model = torch.nn.Linear(1, 1)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1)
+    session, servers = connect(monkeypatch, [0, 2, 4, 20], model, optimizer, batch_size=2, rank=0)
+    servers.worker.next = lambda until: spent.append(100) or servers.next(until)
+    for seconds in (30, 2, 2):
+        session.begin_iteration(session.next_window().iterations[0])
+        spent.append(seconds)
+        optimizer.step()
+        spent.append(1)
+    assert session.next_window() is None
+    assert servers.worker.report_timing.call_args.args == (4, 3, sum(spent))
 
 
 def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):

@@ -12,7 +12,6 @@ import torch
 from fake_run import FakeRun, sparse_session
 from paceline._state import tensors
 from paceline._base.backend import Assignment, Effect, Part
-from paceline._base.clock import clock
 from paceline._data.division import Division
 from paceline.errors import InvalidArgument
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
@@ -493,26 +492,3 @@ def test_a_script_may_keep_accelerate():
 
     # Accelerate keeps its state in globals, so one process can have only one worker.
     torch.testing.assert_close(FakeRun(lambda step: [8]).train(script, 1)[0], script(None))
-
-
-@pytest.mark.parametrize("is_busy, expected", [(False, 22), (True, 222)])
-def test_the_time_alone_has_the_loader_and_the_loop_and_our_time_only_while_a_device_computes(
-    monkeypatch, is_busy, expected
-):
-    spent = []
-    monkeypatch.setattr(clock, "_now", lambda: sum(spent))
-    monkeypatch.setattr("paceline._base.transfers.is_busy", lambda _: is_busy)
-    monkeypatch.setattr("paceline._step.step.Step.pin", lambda *_: spent.append(100))
-    session, model = sparse_session(range(2)), nn.Linear(1, 1)
-    loader = DataLoader(
-        torch.ones(4, 1), 2, collate_fn=lambda samples: spent.append(session.has_joined) or torch.stack(samples)
-    )
-    session.add(model, optimizer := torch.optim.SGD(model.parameters(), 0.1))
-    LoaderLoop(session, loader, 1)
-    clock.switch(False)
-    clock.take()
-    for batch in loader:
-        spent.append(10)
-        model(batch).sum().backward()
-        optimizer.step()
-    assert clock.take() == expected

@@ -33,7 +33,6 @@ from paceline import _compat, _compat_huggingface, _patches
 from paceline._adapters import evaluation_checks as checks
 from paceline._adapters.evaluation_schedule import Schedule
 from paceline._base import watchdog
-from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._data.generators import Generators
 from paceline._data.reader import Reader
@@ -141,17 +140,15 @@ class SharedEvaluation:
     @contextlib.contextmanager
     def timing(self, window: Window, number: int) -> Iterator[None]:
         """Times an iteration of the training. The first tasks of an evaluation follow these times."""
-        clock.refresh()
-        before = clock.total
-        yield
-        clock.refresh()
-        if not (window.trains and self._session.setup.order):
+        phase, weight = self._session.phase, window.iterations[number].weight if window.trains else 0.0
+        # The timing waits for the devices, so only a training with evaluations pays for it.
+        if not (phase and weight and self._session.setup.order) or self._trainer.args.eval_strategy == "no":
+            yield
             return
-        one = window.iterations[number]
-        if one.weight:
-            self._seconds.append((clock.total - before) / one.weight)
+        began = phase.gradients.work_time()
+        yield
+        self._seconds.append((phase.gradients.work_time() - began) / weight)
 
-    @clock.overhead
     def offer(self, window: Window) -> None:
         """A window begins. If an evaluation may follow it, the main worker learns in time who will help."""
         session = self._session
@@ -196,7 +193,6 @@ class SharedEvaluation:
             lead.close()
             self._failures.update((prefix, rank) for rank in lead.dismissed)
 
-    @clock.overhead
     def _lead(self, loader: DataLoader[object], prefix: str) -> _Lead | None:
         """Returns None if this worker evaluates alone."""
         trainer, step, names = self._trainer, self._session.progress.step, _data_sets(self._trainer)
@@ -254,7 +250,6 @@ class _Lead:
         self._verified: set[int] = set()  # Helpers that have this worker's model.
         self.dismissed: set[int] = set()
         self._polled = time.perf_counter()
-        self._saved = 0.0  # seconds
 
     def prediction_step(
         self,
@@ -266,7 +261,6 @@ class _Lead:
         self._batch += 1
         options = {"prediction_loss_only": prediction_loss_only, "ignore_keys": ignore_keys}
         if (outputs := self._from_helper(inputs, options)) is not None:
-            self._saved += self._schedule.own_seconds(self._batch)
             return outputs
         began = time.perf_counter()
         outputs = self._original(model, inputs, **options)
@@ -279,10 +273,7 @@ class _Lead:
 
     def close(self) -> None:
         self._send({})
-        if self._session.backend.replicates:
-            self._session.backend.count_saved(self._saved)
 
-    @clock.overhead
     def _from_helper(self, inputs: Mapping[str, object], options: Mapping[str, object]) -> object:
         """Returns None if this worker must compute the batch."""
         if self._batch:
@@ -370,7 +361,6 @@ class _Helper:
         self._loader: Any = None
         self._shown: int | None = None  # Number of restores when the main worker got the model's fingerprint.
 
-    @clock.overhead
     def take_turn(self) -> None:
         self._channel.receive()
         tasks = self._channel.tasks

@@ -15,7 +15,6 @@ from paceline import _compat, _patches
 from paceline._adapters.loops import LoaderLoop
 from paceline._base import advice
 from paceline._base.backend import Effect
-from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.stream import is_stream
 from paceline._step.session import Session
@@ -86,7 +85,6 @@ class MicroBatchLoop(LoaderLoop):
         is_cut = len(step.window.iterations) > step.window.accumulation(setup)
         return self._session.cursor.follows_windows or is_cut
 
-    @clock.overhead
     def _begin_iteration(self, one: Iteration) -> Step:
         step = self._session.begin_iteration(one)
         step.accumulate(one)
@@ -98,7 +96,6 @@ class MicroBatchLoop(LoaderLoop):
                     parameter.grad = None
         return step
 
-    @clock.overhead
     def _end_iteration(self, step: Step) -> None:
         super()._end_iteration(step)
         if not self._must_follow(step):

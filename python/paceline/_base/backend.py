@@ -354,11 +354,6 @@ class ReplicaBackend(_CommonBackend, Protocol):
     def take_evaluations(self) -> list[object]:
         """Returns the messages of `send_evaluation` that have arrived. It does not wait."""
 
-    def count_saved(self, seconds: float) -> None:
-        """Records time that other workers have saved this script outside the steps, for example by sharing an
-        evaluation.
-        """
-
     def share_decisions(self) -> None:
         """Sends `Replica.decisions` to the replicas of all other workers."""
 

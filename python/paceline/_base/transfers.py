@@ -16,7 +16,6 @@ from typing import Any, SupportsFloat
 
 import torch
 
-from paceline._base.clock import clock
 
 BLOCKING = "PACELINE_BLOCKING_COPIES"
 
@@ -46,16 +45,6 @@ def spare_bytes(device: torch.device) -> int:
         return int(_streams(device).mem_get_info(device)[0])
     except (AttributeError, RuntimeError):
         return 0
-
-
-def is_busy(devices: Iterable[torch.device]) -> bool:
-    """Says whether one of these accelerators may still have work from this thread."""
-    for device in devices:
-        with contextlib.suppress(AttributeError, RuntimeError):  # The device does not say, or has failed.
-            if _streams(device).current_stream(device).query():
-                continue
-        return True
-    return False
 
 
 class Mark:
@@ -165,7 +154,6 @@ class Copier:
         """
         for mark in self._marks:
             mark.wait()
-            clock.refresh()
         begin, last = time.monotonic(), self._last
         error = last.exception() if last else None
         seconds, self._seconds, self._marks, self._last = self._seconds, 0.0, [], None

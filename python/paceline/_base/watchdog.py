@@ -11,7 +11,6 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._worker import Activity, Watchdog
 
@@ -29,12 +28,11 @@ _mark: Callable[[Activity], Activity] = _ignore  # It does nothing outside a wor
 
 def load(read: Callable[..., T], *arguments: object) -> T:
     """Marks the wait for one batch on the script's thread. A nested call begins the wait anew."""
-    activity, was_overhead = _mark(Activity.LOADING), clock.switch(False)
+    activity = _mark(Activity.LOADING)
     try:
         return read(*arguments)
     finally:
         _mark(activity)
-        clock.switch(was_overhead)
 
 
 def watched(batches: Iterator[T]) -> Iterator[T]:

@@ -33,7 +33,6 @@ from paceline._base.backend import (
     Tally,
     Vote,
 )
-from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._engines.collective import CollectiveExchange, TypedView
 from paceline._engines.group import Group, Placement
@@ -99,7 +98,6 @@ class LockstepBackend:
     # ---- one step, in the order of the calls ----
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
-        self._worker.end_lap(clock.take(), clock.age())
         # A script may set an interval such as 1e3, or a huge one so that it never saves.
         sync_step = math.ceil(min(max(sync_step, 0), MAX_COUNT))
         action = self._ask(lambda: self._worker.next(epoch, until, sync_step))
@@ -340,9 +338,6 @@ class LockstepBackend:
                 messages.append(state.load(state.unpack(packed)))
         return messages
 
-    def count_saved(self, seconds: float) -> None:
-        self._worker.count_saved(seconds)
-
     def share_decisions(self) -> None:
         self._worker.share_decisions(self._pack(vars(self._replica.decisions)))
 
@@ -350,7 +345,6 @@ class LockstepBackend:
         return cast(StateBuffer, state.pack(tree, self._create_buffer))
 
     def flush(self) -> Pause:
-        self._worker.end_lap(clock.take(), clock.age())
         return self._pause(self._ask(self._worker.flush))
 
     def await_next_training(self) -> None:

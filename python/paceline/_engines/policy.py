@@ -7,12 +7,14 @@ whole batches.
 from __future__ import annotations
 
 import base64
+import collections
 import dataclasses
 import functools
 import io
 import itertools
 import json
 import math
+import statistics
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
@@ -23,13 +25,11 @@ from torch.utils.dlpack import to_dlpack
 
 from paceline._base import advice, process, saving, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
-from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._data.order import Order
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
 from paceline._engines.server_optimizer import GroupOptions, ServerOptimizer
-from paceline._engines.stopwatch import Stopwatch
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state import state
 from paceline._state.replica import Replica
@@ -120,9 +120,12 @@ class PolicyBackend:
         is_divisible = 2 * enrollment.min_part <= enrollment.units <= _MAX_POSITIONS
         self._step_positions = enrollment.units if is_divisible else 1
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
-        self._stopwatch = Stopwatch()
-        self._timing_due = 0.0  # Age of the training at which the run gets the next times.
-        self._is_in_loop = False  # Whether the last answer to the script was a part.
+        self._began = time.perf_counter()
+        self._resumed = self._began  # Time at which the script last got a part or new weights.
+        # Times of the recent parts, each scaled to a whole batch.
+        self._step_seconds: collections.deque[float] = collections.deque(maxlen=32)
+        self._side_seconds = 0.0  # Total time of the script outside its parts.
+        self._timing_due = 0.0  # Time at which the run gets the next times.
         self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: %s"))
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
@@ -146,13 +149,14 @@ class PolicyBackend:
             report_difference("optimizer", text)
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
+        self._side_seconds += time.perf_counter() - self._resumed
         answer = self._await_position(until)
         # The model has exact weights between two batches, but a code needs the same weights on all workers.
         if answer is Answer.HOLD:
             self._guard.compare()
             self._worker.done()
             answer = self._await_position(until)
-        self._end_lap(stays_in_loop=answer is Answer.TRAIN)
+        self._report_timing(ends_loop=answer is not Answer.TRAIN)
         if not self._has_position:
             self._has_position = True
             self._adopt_start()
@@ -244,7 +248,7 @@ class PolicyBackend:
 
     def flush(self) -> Pause:
         """The script's next loop goes on where the stream is."""
-        self._end_lap(stays_in_loop=False)
+        self._report_timing(ends_loop=True)
         return Pause(Reason.COMPLETE, self._replica.progress.step - self._replica.progress.run_start)
 
     def drain(self) -> None:
@@ -350,7 +354,8 @@ class PolicyBackend:
         self._servers.check_update(is_first=not self._is_pushed)
         self._guard.check()
         self._is_pushed = True
-        self._stopwatch.add_part(clock.take(), self._batch[1] / self._step_positions)
+        self._replica.model.await_devices()
+        self._step_seconds.append((time.perf_counter() - self._resumed) * self._step_positions / self._batch[1])
         keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
         if not keeps_step_options:
             self._note_hyperparameters()
@@ -382,20 +387,19 @@ class PolicyBackend:
     def _end_step(self, groups: list[Hyperparameters], weight: float) -> None:
         self._worker.end_step(groups, weight, self._push.max_norm, self._push.max_value)
 
-    def _end_lap(self, stays_in_loop: bool) -> None:
-        """The script has asked for its next batch, or has left its loop."""
-        stopwatch, seconds, age = self._stopwatch, clock.take(), clock.age()
-        if self._is_in_loop:
-            stopwatch.add_rest(seconds)
-        elif self._has_position:
-            stopwatch.add_outside(seconds)
-        self._is_in_loop = stays_in_loop
-        if not stays_in_loop or age >= self._timing_due:
-            self._timing_due = age + _TIMING_EVERY
+    def _report_timing(self, ends_loop: bool) -> None:
+        """Sends the times from which the run estimates its speed-up.
+
+        The estimate is an upper bound, because it scales a part's fixed time too.
+        """
+        now = time.perf_counter()
+        # The median ignores the warm-up and a rare validation before a step, but not if it has only the first part.
+        if len(self._step_seconds) > 1 and (ends_loop or now >= self._timing_due):
+            self._timing_due = now + _TIMING_EVERY
             # Only the main worker reports its time outside the steps, because only its script does all that the script
             # would do alone. On another worker, a stall would look like such work.
-            totals = (stopwatch.side_seconds, age) if self._settings.is_main_now else (0, 0)
-            self._worker.report_timing(stopwatch.step_seconds, *totals)
+            totals = (self._side_seconds, now - self._began) if self._settings.is_main_now else (0, 0)
+            self._worker.report_timing(statistics.median_low(self._step_seconds), *totals)
 
     def _await_position(self, until: int) -> Answer:
         def ask_for_batch() -> Answer:
@@ -403,6 +407,7 @@ class PolicyBackend:
             return answer
 
         answer = self._ask(ask_for_batch)
+        self._resumed = time.perf_counter()
         if answer is Answer.OVER:
             self._is_over = True
             raise process.ending(self._settings.is_main_now, self._worker.ending())

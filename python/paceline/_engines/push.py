@@ -11,7 +11,6 @@ from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat, _patches
 from paceline._base import transfers
-from paceline._base.clock import clock
 from paceline._state.replica import Replica
 from paceline._state.tensors import chunks_of
 from paceline._worker import PolicyWorker
@@ -65,7 +64,6 @@ class Push:
         self._withdraw()
         self._sums, self.max_norm, self.max_value = {}, 0.0, 0.0
 
-    @clock.overhead
     def add(self, index: int) -> None:
         """A backward pass that seems to be the window's last has completed the gradient of this tensor."""
         model = self._model

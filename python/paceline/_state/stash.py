@@ -11,7 +11,6 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.clock import clock
 from paceline._state.tensors import FlatModel, tensors_in
 
 _CASTS = (torch.Tensor.to, torch.Tensor.type_as)  # Their second tensor gives only a type and a device.
@@ -118,12 +117,10 @@ class WeightStash(TorchFunctionMode):
             self._true = self._swap(self._weights, self._moved_buffers)
             self._sums = self._measure()
 
-    @clock.overhead
     def _measure(self) -> list[float]:
         sums = [parameter.data.sum(dtype=torch.float32).reshape(1) for parameter in self._model.parameters]
         return torch.cat(transfers.gather(sums)).tolist()
 
-    @clock.overhead
     def _swap(
         self, weights: list[torch.Tensor], buffers: list[torch.Tensor]
     ) -> tuple[list[torch.Tensor], list[torch.Tensor]]:

@@ -13,6 +13,7 @@ import functools
 import itertools
 import math
 import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, SupportsFloat, TypeVar
 
@@ -21,7 +22,6 @@ import torch
 from paceline import _compat
 from paceline._base import transfers
 from paceline._base.backend import Assignment, Exchange, Rerouted, TensorViews, ValueSource, Vote
-from paceline._base.clock import clock
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel
 from paceline._step.memory import Accumulator
@@ -136,6 +136,7 @@ class GradientAverager:
         self._assignment: Assignment | None = None
         self._compared: list[Norm] = []  # Norms that the run gets at the end of the window.
         self._lock = threading.Lock()  # Each device has its own thread for the backward pass.
+        self._waited = 0.0  # Total seconds in which this worker has waited for means, and stored them.
         self._complete: set[int] = set()  # Tensors that have their gradients from the running backward pass.
         self._quiet = range(0)  # Tensors whose gradients cannot start any work now. Their hooks return at once.
         self._unsent = len(model.buckets)
@@ -228,7 +229,6 @@ class GradientAverager:
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending = False, is_void, {}
 
-    @clock.overhead
     def announce_loss(self, loss: torch.Tensor | None) -> None:
         """A backward pass begins at this loss, or with None at something else.
 
@@ -283,7 +283,6 @@ class GradientAverager:
         first_missing = next(itertools.filterfalse(self._complete.__contains__, bucket), bucket.stop)
         self._quiet = range(first_missing + 1, bucket.stop)
 
-    @clock.overhead
     def _on_backward_end(self) -> None:
         self._complete.clear()
         self._quiet = range(0)
@@ -314,6 +313,14 @@ class GradientAverager:
             if not self._route:  # Clipping would hide how large the gradient was.
                 self.screen(is_scaled=True)
 
+    def work_time(self) -> float:
+        """Reads a clock that stops while this worker waits for a mean, in seconds.
+
+        It first waits for the devices, so the time between two calls includes their asynchronous work.
+        """
+        self._model.await_devices()
+        return time.perf_counter() - self._waited
+
     def average(self) -> None:
         """Exchanges the gradients now. All workers of the step must do so equally often."""
         self.is_pending = False
@@ -321,7 +328,10 @@ class GradientAverager:
             self.is_void = True
         if self._route and not self.is_void:
             with torch.set_grad_enabled(False):
-                self._receive(self._send())
+                sent = self._send()  # It also waits until the devices have computed the gradients.
+                began = time.perf_counter()
+                self._receive(sent)
+                self._waited += time.perf_counter() - began
 
     def _send(self) -> _Sent:
         """Completes this worker's vector."""
@@ -346,7 +356,6 @@ class GradientAverager:
         exchange.ready(0, float(self._sent_weight))
         return _Sent(gradients, buffers, own_buffers)
 
-    @clock.overhead
     def _load_bucket(self, sends: bool) -> None:
         assert self._route
         if self._unsent == len(self._model.buckets):

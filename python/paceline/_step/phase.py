@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import functools
-
-from paceline._base import saving, transfers
+from paceline._base import saving
 from paceline._base.backend import Backend
-from paceline._base.clock import clock
 from paceline._state.replica import Replica
 from paceline._step.cursor import Cursor
 from paceline._step.gradients import GradientAverager
@@ -60,7 +57,6 @@ class OpenPhase:
         board = saving.board() if setup.has_own_loop else None
         if board:
             self.watchers.append(MissedSaves(backend, board))
-        clock.is_device_busy = functools.partial(transfers.is_busy, replica.model.accelerators())
         cursor.attach(setup, backend, replica)
 
     def new_step(self, window: Window) -> Step:

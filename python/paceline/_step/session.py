@@ -38,7 +38,6 @@ from paceline import _compat
 from paceline._base import environment, process, saving, watchdog
 from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
-from paceline._base.clock import clock
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
 from paceline._data.order import Order
@@ -257,7 +256,6 @@ class Session:
         self.cursor.begin_epoch(self.cursor.epoch + 1 if epoch is None else checked_count("the epoch", epoch))
         saving.show(self.moment.epoch, -1)
 
-    @clock.overhead
     def next_window(self, or_dummy: bool = False) -> Window | None:
         """Ends the open window, and waits for the next one. Returns None at the end of the epoch.
 
@@ -286,7 +284,6 @@ class Session:
         """Returns the open phase. The first call of a training connects to the run, and hooks into the model."""
         if self.phase:
             return self.phase
-        clock.begin_training(self.settings.agent)
         if not self.setup.has_all_components:
             self.components.complete()
         setup = self.setup
@@ -339,7 +336,6 @@ class Session:
         saving.show(*self.moment)
         return step.window
 
-    @clock.overhead
     def read(self, one: Iteration) -> Any:
         """Returns the batch of an iteration of the open window, as the loader collates it.
 
@@ -361,7 +357,6 @@ class Session:
         assert window
         return self.cursor.iterations_after(window, one)
 
-    @clock.overhead
     def begin_iteration(self, one: Iteration) -> Step:
         """The script runs its loop's body on this iteration of the open window now.
 
@@ -384,7 +379,6 @@ class Session:
         if self.step:
             self.step.weigh(weight)
 
-    @clock.overhead
     def should_step(self) -> bool:
         """Says whether this iteration ends a window, and its update counts.
 
@@ -410,7 +404,6 @@ class Session:
                 self.step.drop_padding()
             self.cursor.follows_windows = True
 
-    @clock.overhead
     def end_window(self) -> None:
         """The script has completed the open window, if there is one. `next_window` calls this too."""
         if step := self.step:
@@ -427,7 +420,6 @@ class Session:
 
     # ---- waits and dummy windows ----
 
-    @clock.overhead
     def await_window(self) -> bool:
         """Waits until `next_window` would return at once, and says whether the run has a step for this worker.
 
@@ -505,7 +497,6 @@ class Session:
         saving.show(*self.moment)
         return None
 
-    @clock.overhead
     def leave_epoch(self) -> None:
         """The script has left its loop before the end of the epoch.
 

@@ -20,7 +20,6 @@ from torch.optim import Optimizer
 from paceline import _compat, _compat_huggingface, _patches
 from paceline._base import advice
 from paceline._base.backend import Effect
-from paceline._base.clock import clock
 from paceline._base.process import logger
 from paceline._state.schedules import Schedule, Scheduler
 from paceline._step.phase import OpenPhase
@@ -146,7 +145,6 @@ class UpdateGuard:
         self._after_update(optimizer, is_allowed)
         return result
 
-    @clock.overhead
     def _before_update(self, optimizer: Optimizer) -> bool:
         """Returns False if it is clear already that the step must change nothing."""
         if self.on_update and not self.on_update(optimizer, False):
@@ -154,7 +152,6 @@ class UpdateGuard:
         self._announce_update()
         return self._session.step is None or self._session.step.allows_update
 
-    @clock.overhead
     def _may_update(self, optimizer: Optimizer) -> bool:
         """The gradients are complete. Returns whether the optimizer applies them."""
         self._announce_update()  # A closure may have changed the settings.
@@ -166,7 +163,6 @@ class UpdateGuard:
             for watcher in phase.watchers:
                 watcher.before_update(step)
 
-    @clock.overhead
     def _after_update(self, optimizer: Optimizer, was_allowed: bool) -> None:
         phase, step = self._session.phase, self._session.step
         _compat_huggingface.mark_skipped(

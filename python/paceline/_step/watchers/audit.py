@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 import random
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,6 @@ import torch
 
 from paceline import _compat, _patches
 from paceline._base.backend import Backend, Projection, ProjectionEntry
-from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._data.draws import SEED, Draws, call_alike
 from paceline._data.generators import Generators, mix_seed
@@ -60,6 +60,7 @@ class _Reading:
         self._earlier: torch.Tensor | None = None
         self._closed = 0  # Entries that are final.
         self.is_updating = False
+        self.projection_seconds = 0.0  # Time that a real step would not spend.
         self._note_types(weight.dtype for module in model.modules for weight in module.parameters())
 
     def before_backward(self, roots: Sequence[Node | None]) -> None:
@@ -108,7 +109,10 @@ class _Reading:
                 self.result.entries[self._closed :] = [entry]
 
     def _project_gradients(self) -> torch.Tensor:
-        return project(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+        began = self._gradients.work_time()
+        result = project(parameter.grad for parameter in self._model.parameters) / self._gradients.loss_scale()
+        self.projection_seconds += self._gradients.work_time() - began
+        return result
 
     def _counters(self) -> list[torch.Tensor]:
         """No exchange averages integer buffers, so a part must change them as the whole batch does."""
@@ -139,7 +143,7 @@ class Auditor(Watcher):
         self._setup, self._backend, self._replica, self._gradients = setup, backend, replica, gradients
         self._cursor, self._noise = cursor, noise
         self._audit = 0
-        self._began: float | None = None  # The script's clock at the start of the open task.
+        self._began: float | None = None  # `GradientAverager.work_time` at the start of the open task.
         self._stash: WeightStash | None = None
         self._reader: Reader | None = None
         self._reading: _Reading | None = None
@@ -165,9 +169,11 @@ class Auditor(Watcher):
                 return call_alike(stream.read, one.indices)
             assert self._setup.loader is not None
             self._reader = self._reader or Reader(repeatable(self._setup.loader), prefetcher=self._setup.prefetcher)
-            # A real step has read ahead.
-            read = clock.overhead(self._reader.read) if self._reader.depth else self._reader.read
-            return read(one.indices, iter(()))
+            began = time.perf_counter()
+            batch = self._reader.read(one.indices, iter(()))
+            if self._reader.depth and self._began is not None:  # A real step has read ahead, and would not wait.
+                self._began += time.perf_counter() - began
+            return batch
 
     def begin_window(self, step: Step) -> None:
         window, audit = step.window, step.window.audit
@@ -244,13 +250,7 @@ class Auditor(Watcher):
                     self._replica, self._gradients, self._stash, self._setup.division.keeps_iterations
                 )
                 self._gradients.on_backward = self._reading.after_backward
-            self._began = self._script_seconds()
-
-    def _script_seconds(self) -> float:
-        clock.refresh()  # The clock runs on while a device is busy.
-        self._replica.model.await_devices()
-        clock.refresh()
-        return clock.total
+            self._began = self._gradients.work_time()
 
     def _close_window(self) -> None:
         self._iteration.close()
@@ -262,7 +262,8 @@ class Auditor(Watcher):
         self._close_window()
         if began is None or window.task is None:
             return
-        nanoseconds = round(1e9 * (self._script_seconds() - began))
+        seconds = self._gradients.work_time() - began - (reading.projection_seconds if reading else 0.0)
+        nanoseconds = round(1e9 * seconds)
         assert self._backend.replicates
         if reading:
             result = reading.result
@@ -273,7 +274,6 @@ class Auditor(Watcher):
         step.has_diverged = bool(reading and reading.stash and reading.stash.has_caught_write)
         if window.is_dry_run:
             self._cursor.audits.end_dry_run()
-            clock.take()  # The script alone would not have made this window.
 
     @contextlib.contextmanager
     def _without_noise(self, reading: _Reading, one: Iteration) -> Iterator[None]:

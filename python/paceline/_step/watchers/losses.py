@@ -14,7 +14,6 @@ import torch
 from paceline import _compat, _patches
 from paceline._base import advice, transfers
 from paceline._base.backend import Backend, Effect, AuditResult
-from paceline._base.clock import clock
 from paceline._data.division import Iteration
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -113,7 +112,6 @@ class LossWeigher(Watcher):
             return False
         return cast("_MarkedNode | None", count.grad_fn) not in nodes
 
-    @clock.overhead
     def on_loss(
         self,
         loss: torch.Tensor,
@@ -144,7 +142,6 @@ class LossWeigher(Watcher):
             )
             self._has_terms = True
 
-    @clock.overhead
     def announce_backward(self, losses: Iterable[object]) -> None:
         roots = [getattr(loss, "grad_fn", None) for loss in losses]
         for watcher in self._watchers():
