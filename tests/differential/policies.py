@@ -19,8 +19,7 @@ _STOP_STEP = EPOCH_STEPS + 3
 class PolicyCase:
     """`loop` also chooses the fault.
 
-    The run of `declared` is stopped and resumed. `accelerate` resumes from its own checkpoint. `counted` misses the
-    end of its schedule.
+    The run of `declared` is stopped and resumed. `accelerate` resumes from its own checkpoint.
     """
 
     loop: str
@@ -56,9 +55,7 @@ def run_alone(case, folder, variables):
 def run_shared(case, folder, variables):
     runner.write_script(case.script(), folder)
     options = ["--sync", case.policy, "--set", f"sync.split_batches={'on' if case.is_exact else 'off'}"]
-    commands = {"declared": [options, ["--resume", "latest"]], "accelerate": [options, options], "counted": [options]}[
-        case.loop
-    ]
+    commands = [options, ["--resume", "latest"] if case.loop == "declared" else options]
     codes = []
     for number, words in enumerate(commands):
         stops = case.loop == "declared" and number == 0
@@ -71,7 +68,7 @@ def errors(case, alone, shared):
     """Returns a sentence for each broken rule. All rules hold however late any process is."""
     if any(code != 0 for code in alone.exit_codes):
         return [f"the script fails under plain Python:\n{alone.output}"]
-    if shared.exit_codes != {"declared": [130, 0], "accelerate": [0, 0], "counted": [0]}[case.loop]:
+    if shared.exit_codes != {"declared": [130, 0], "accelerate": [0, 0]}[case.loop]:
         return [f"the run has ended with the exit codes {shared.exit_codes}"]
     return [
         *_check_sharing(shared),

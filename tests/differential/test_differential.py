@@ -64,7 +64,6 @@ POLICY_CASES = [
     PolicyCase("declared", "bsp"),
     PolicyCase("declared", "elastic_bsp"),
     PolicyCase("accelerate", "bsp"),
-    PolicyCase("counted", "elastic_bsp"),
 ]
 
 

@@ -115,9 +115,7 @@ def test_workers_share_the_epochs_of_a_script(tmp_path, readers):
 
 @pytest.mark.full
 def test_a_worker_that_dies_leaves_its_batches_to_the_others(tmp_path):
-    # A loop that may count its steps would get one more batch at the end of its schedule, which changes nothing.
-    declared = SCRIPT.replace("loader, scheduler)", "loader, scheduler, depends_on_iteration_count=False)")
-    done, trained = run(tmp_path, victim=2, script=declared)
+    done, trained = run(tmp_path, victim=2)
     assert "worker 2 is lost: killed by signal 9" in done.stderr
     for epoch in trained:
         assert set(epoch) == set(range(960)), "nothing is left out"

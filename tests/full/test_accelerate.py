@@ -76,9 +76,9 @@ def test_a_loop_resumes_inside_an_epoch_changes_its_loader_and_saves_its_state(t
     )
 
 
-# It counts its own steps, and chooses its first epoch by that count. The second worker makes every second step.
-COUNTING = """
-import accelerate, pathlib, sys, torch
+# It does not declare its loop. The second worker makes every second step.
+UNDECLARED = """
+import accelerate, torch
 
 accelerator, model = accelerate.Accelerator(cpu=True), torch.nn.Linear(1, 1)
 optimizer = torch.optim.AdamW(model.parameters())
@@ -86,28 +86,20 @@ scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda _: 1)
 model, optimizer, scheduler, loader = accelerator.prepare(
     model, optimizer, scheduler, torch.utils.data.DataLoader(torch.ones(6, 1))
 )
-count = 0
-for state in pathlib.Path().glob("state-*"):
-    accelerator.load_state(state)
-    count = int(state.name[6:])
-for epoch in range(count // len(loader), 5):
+for epoch in range(5):
     for batch in loader:
         with accelerator.accumulate(model):
             accelerator.backward(model(batch).sum())
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()
-        count += accelerator.sync_gradients
-        if count == 8 and accelerator.sync_gradients:
-            accelerator.save_state(f"state-{count}")
 accelerator.print(scheduler.scheduler.last_epoch, optimizer.state_dict()["state"][1]["step"].item())
 """
 
 
-def test_under_a_policy_a_resume_by_the_loops_own_count_ends_as_alone(tmp_path):
-    (script := tmp_path / "train.py").write_text(COUNTING)
-    runs = [run_script(script, options=["-np", workers, "--sync", "ssp:0"], cwd=tmp_path) for workers in (2, 1)]
-    assert "the run has made 30 steps, and the main script's loop has counted" in runs[0].stderr
-    assert "the script has saved it as step 8" in runs[1].stderr
-    for done in runs:  # The saved moments may have a step more than the weights.
-        assert list(map(float, done.stdout.split())) == [30, pytest.approx(30, abs=2)], done.stderr
+def test_under_a_policy_an_undeclared_loop_is_unchecked(tmp_path):
+    (script := tmp_path / "train.py").write_text(UNDECLARED)
+    done = run_script(script, options=["-np", 2, "--sync", "ssp:0"], cwd=tmp_path)
+    assert "which shifts any count that the loop keeps" in done.stderr
+    # The fetched moments may have a step more than the weights.
+    assert list(map(float, done.stdout.split())) == [30, pytest.approx(30, abs=2)], done.stderr

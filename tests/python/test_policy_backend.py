@@ -16,7 +16,7 @@ from paceline._engines import policy
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
 from paceline._engines.server_optimizer import ServerOptimizer
-from paceline._state.schedule_end import known_end
+from paceline._state.schedule_end import stated_end
 from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
 from paceline._step.update_guard import warn_of_step_outside_loop
@@ -322,48 +322,27 @@ def cosine(step, num_training_steps=14):
     return (1 + math.cos(math.pi * step / num_training_steps)) / 2
 
 
-def test_a_loop_with_its_own_counter_ends_with_its_schedule(monkeypatch, caplog):
-    session, servers, loader, optimizer, scheduler = own_loop(monkeypatch, [0, 3, 9, 10, 12, 15, 17, 20, 30], cosine)
-    seen = []
-    for _ in range(3):
-        for _ in loader:
-            optimizer.step()
-            scheduler.step()
-            seen.append(session.progress.updates)
-    session.finish()
-    assert [rates for rates, *_ in servers.pushes][1:] == [
-        [torch.tensor(cosine(step)).item()] for step in (3, 9, 10, 12)
-    ]
-    assert seen == [1, 4, 10, 11, 13, 14, 14], "the loop sees the last step, and its third epoch gets a dummy"
-    assert scheduler.get_last_lr() == [0]
-    assert "made 14 steps, and the main script's loop has counted 5" in servers.doubts["own_counter"]
-    assert caplog.text.count("set the limit in epochs") == caplog.text.count("schedule has ended at step 14") == 1
-
-
-@pytest.mark.parametrize("interval, is_declared", [("epoch", False), ("step", True)])
-def test_other_loops_end_as_alone(monkeypatch, caplog, interval, is_declared):
-    positions = [0, 3, 12, 15, 17, 20]
+@pytest.mark.parametrize(
+    "positions, is_declared, is_unchecked",
+    [
+        ([0, 3, 9, 10], False, True),
+        ([0, 1, 10], False, True),
+        ([10], False, True),
+        ([0, 3, 9, 10], True, False),
+        (range(11), False, False),
+    ],
+    ids=["skipped steps", "skipped last steps", "idle", "declared", "all steps"],
+)
+def test_a_skipped_step_makes_an_undeclared_loop_unchecked(monkeypatch, caplog, positions, is_declared, is_unchecked):
     _, servers, loader, optimizer, scheduler = own_loop(
         monkeypatch, positions, cosine, depends_on_iteration_count=not is_declared
     )
-    for _ in range(2):
-        for _ in loader:
-            optimizer.step()
-            if interval == "step":
-                scheduler.step()
-        if interval == "epoch":
-            scheduler.step()
-    assert len(servers.pushes) == 5 and ("limit in epochs" in caplog.text) != is_declared
-
-
-def test_a_worker_that_comes_after_the_schedule_pushes_nothing_and_cannot_loop_for_ever(monkeypatch):
-    _, servers, loader, optimizer, scheduler = own_loop(monkeypatch, [15, 16, 20], cosine)
-    with pytest.raises(InvalidArgument, match="waits for more steps"):
-        for _ in range(2000):
-            for _ in loader:
-                optimizer.step()
-                scheduler.step()
-    assert not servers.pushes
+    for _ in loader:
+        optimizer.step()
+        scheduler.step()
+    assert [rates for rates, *_ in servers.pushes] == [[pytest.approx(cosine(step))] for step in positions[:-1]]
+    assert ("own_count" in servers.doubts) == is_unchecked
+    assert caplog.text.count("set the limit in epochs") == (0 if is_declared else 1)
 
 
 def with_floor(num_training_steps):
@@ -373,17 +352,15 @@ def with_floor(num_training_steps):
 @pytest.mark.parametrize(
     "factor, end",
     [
-        (lambda step: max(0, min((step - 3) / 5, 1 - step / 20)), 20),
         (functools.partial(cosine, num_training_steps=10**6), 10**6),
         (with_floor(30), 30),
         (lambda step: 0.5**step, None),
-        (lambda step: [1, 0.5][step], None),
     ],
-    ids=["late warm-up", "Transformers", "Diffusers", "underflow", "error"],
+    ids=["Transformers", "Diffusers", "no length"],
 )
 def test_the_end_of_a_schedule(factor, end):
     optimizer = torch.optim.SGD(torch.nn.Linear(1, 1).parameters())
-    assert known_end(torch.optim.lr_scheduler.LambdaLR(optimizer, factor)) == end
+    assert stated_end(torch.optim.lr_scheduler.LambdaLR(optimizer, factor)) == end
 
 
 @pytest.mark.parametrize(

@@ -193,9 +193,8 @@ def patch_accumulation(kind: type[Accelerator], has_micro_batches: bool) -> None
                 current().follow_windows()
                 accelerator.sync_gradients = step.ends_window
             yield
-        # The script should count a dry run, in place of a step that this worker misses meanwhile. It should also count
-        # the dummies after the end of its schedule, because its loop may wait for that count.
-        if step and not step.window.is_dry_run and not current().cursor.is_past_schedule:
+        # The script should count a dry run, in place of a step that this worker misses meanwhile.
+        if step and not step.window.is_dry_run:
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))

@@ -172,8 +172,7 @@ class PolicyBackend:
 
     def _final_step(self) -> int | None:
         """Returns the step at which the training ends, counted from the run's start, or None if that is unknown."""
-        last_step = self._last_step or self._replica.last_scheduled_step
-        return last_step - self._replica.progress.run_start if last_step else None
+        return self._last_step - self._replica.progress.run_start if self._last_step else None
 
     def _reached_step(self, part: Part) -> int:
         """The stream of parts goes on after the training's end."""
@@ -273,8 +272,7 @@ class PolicyBackend:
             "untrained": model.frozen_hash(),
             "epoch_positions": self._step_positions
             * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
-            # All workers meet there, even if the schedule counts epochs.
-            "last_step": self._last_step or self._replica.schedule_end or 0,
+            "last_step": self._last_step,
             "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,

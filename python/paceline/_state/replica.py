@@ -136,18 +136,11 @@ class Replica:
     # Under a policy, the hyperparameters of the last step that this worker has counted. Further parts of that step
     # need them, also after a resume, when the schedulers have moved on.
     step_groups: list[dict[str, object]] = dataclasses.field(default_factory=list)
-    # Step after the schedule's last one, if it follows the steps. Only a run under a policy ends there.
-    schedule_end: int | None = None
     _fingerprint: tuple[int, list[torch.Tensor]] | None = None
 
     @property
     def scales_loss(self) -> bool:
         return any(map(_compat.has_scaled, self.scalers))
-
-    @property
-    def last_scheduled_step(self) -> int | None:
-        """The `schedule_end`, once the script has shown that its scheduler counts steps and not epochs."""
-        return self.schedule_end if self.schedules and self.schedules[0].follows_steps else None
 
     @property
     def unknown_optimizers(self) -> list[object]:

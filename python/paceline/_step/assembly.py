@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 
 from paceline._base.backend import Phase
 from paceline._state.components import Components
 from paceline._state.edits import Edits
 from paceline._state.replica import Progress, Replica
-from paceline._state.schedule_end import known_end
-from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel
 from paceline._step.setup import Setup
 from paceline._step.update_guard import UpdateGuard
@@ -32,19 +29,7 @@ def make_replica(setup: Setup, components: Components, progress: Progress, guard
         components.averages,
         list(components.wrappers.values()),
         Edits(components.optimizers, schedules, setup.editable_settings),
-        schedule_end=_schedule_end(setup, schedules, progress.step),
     )
-
-
-def _schedule_end(setup: Setup, schedules: Sequence[Schedule], step: int) -> int | None:
-    """A loop that stops by its own count would train past its schedule, where a cosine rises again.
-
-    Other loops end as alone.
-    """
-    end = known_end(schedules[0].scheduler) if setup.has_lagging_counter and len(schedules) == 1 else None
-    if end is None or end < schedules[0].steps:  # The script has resumed beyond the end on purpose.
-        return None
-    return step + end - schedules[0].steps
 
 
 def grow_replica(replica: Replica, components: Components, guard: UpdateGuard, phase: Phase) -> Phase:

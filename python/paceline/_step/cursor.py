@@ -34,9 +34,7 @@ from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
 from paceline._step.window import Kind, Start, Window
-from paceline.errors import InvalidArgument, NotFound
-
-_MAX_IDLE_EPOCHS = 1000  # Epochs that a loop may have left when its schedule ends.
+from paceline.errors import NotFound
 
 
 class Pending(enum.Enum):
@@ -69,7 +67,6 @@ class Cursor:
         # Whether the script asks where its windows end, and does not count their batches.
         self.follows_windows = False
         self.audits = AuditWindows(self)
-        self._dummies_past_schedule = 0
         self._is_attached = False
 
     def attach(self, setup: Setup, backend: Backend, replica: Replica) -> None:
@@ -89,15 +86,9 @@ class Cursor:
     @property
     def is_done(self) -> bool:
         """Whether the run makes no more steps."""
-        if self.run_epoch == TRAINING_OVER or self.is_past_schedule:
+        if self.run_epoch == TRAINING_OVER:
             return True
         return self._is_attached and 0 < self.setup.last_step <= self.progress.step
-
-    @property
-    def is_past_schedule(self) -> bool:
-        """Whether the run has ended the script's own loop at the end of its schedule."""
-        end = self._replica.last_scheduled_step if self._is_attached else None
-        return end is not None and end <= self.progress.step
 
     @property
     def is_at_sync_step(self) -> bool:
@@ -202,8 +193,6 @@ class Cursor:
             self.setup.order.measure(self.progress.epoch)
         has_epochs = self.setup.order or self.setup.own_epoch_steps
         end = self.progress.epoch_start + self.setup.epoch_steps if has_epochs else ENDLESS
-        if (scheduled := self._replica.last_scheduled_step) is not None:
-            end = min(end, scheduled)
         return max(0, min(min(end, self.setup.last_step or end) - self.progress.run_start, ENDLESS))
 
     def _apply_rule(self, rule: PartRule) -> None:
@@ -370,8 +359,6 @@ class Cursor:
 
     def dummy_window(self, iterations: int = 0) -> Window:
         """Returns a window without weight. By default it has as many iterations as the script expects in a step."""
-        if self.is_past_schedule:
-            self._count_dummy_past_schedule()
         division = self.setup.division
         batch = self._dummy_batch(may_shrink=bool(iterations) or self.rule.has_passed_audit)
         if not iterations:
@@ -392,20 +379,6 @@ class Cursor:
         if cutter.limit and division.batch_size:
             batch = batch[: cutter.limit]
         return batch
-
-    def _count_dummy_past_schedule(self) -> None:
-        """Each further loop gets one dummy, so a limit in epochs or in the loop's own count ends it.
-
-        Other limits would never do so.
-        """
-        self._dummies_past_schedule += 1
-        if self._dummies_past_schedule > self.progress.step + _MAX_IDLE_EPOCHS:
-            raise InvalidArgument(
-                f"the learning-rate schedule has ended at step {self.progress.updates}, "
-                "and the script's loop waits for more steps",
-                "make the schedule as long as the training, "
-                "or give paceline.prepare() depends_on_iteration_count=False",
-            )
 
     def iterations_after(self, window: Window, one: Iteration) -> Iterator[Iteration]:
         own = itertools.islice(itertools.dropwhile(lambda iteration: iteration is not one, window.iterations), 1, None)
@@ -428,22 +401,6 @@ class Cursor:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self.audits.begin_epoch()
-
-    def pass_counted_epochs(self, own_steps: int, epoch_steps: int) -> None:
-        """The script has chosen its first epoch by its own count, but its checkpoint has more steps.
-
-        Call it before `attach`.
-
-        For example, an epoch has 5 steps, the count is 90 and the checkpoint has 146 steps. The loop begins with epoch
-        18, and passes 11 epochs without training, as a late worker does. So it ends after as many steps as alone.
-        """
-        progress = self.progress
-        epochs, index = divmod(progress.step, epoch_steps)
-        progress.epoch += epochs - own_steps // epoch_steps
-        progress.epoch_start = progress.step - index
-        # As after a restore, the weights at an epoch's start are those with which the epoch before has ended. The
-        # script may save them.
-        self.run_epoch = progress.epoch if index else progress.epoch - 1
 
     def forget_run_epoch(self) -> None:
         """The run has named its epoch to a script in an earlier phase.

@@ -17,7 +17,6 @@ from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
-from paceline._step.watchers.own_counter import OwnCounter
 from paceline._step.watchers.shared_rate import SharedRate
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
@@ -49,9 +48,6 @@ class OpenPhase:
             CopyWatch(setup, backend, replica),
             self.shared_rate,
         ]
-        self.own_counter = OwnCounter(setup, backend, cursor) if setup.has_lagging_counter else None
-        if self.own_counter:
-            self.watchers.append(self.own_counter)
         if not backend.replicates:
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
         board = saving.board() if setup.has_own_loop else None

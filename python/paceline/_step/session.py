@@ -40,7 +40,6 @@ from paceline._base.arguments import MAX_COUNT, checked_count
 from paceline._base.backend import ENDLESS, Backend, DecisionsArrived, Effect, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._data.division import Iteration
-from paceline._data.order import Order
 from paceline._patches import files
 from paceline._state.components import Components
 from paceline._state.replica import Framework, Progress, Record, Replica
@@ -216,16 +215,14 @@ class Session:
         )
         self.recorder.start_at(step)
 
-    def count_from(self, steps: int, own_steps: int | None = None) -> None:
+    def count_from(self, steps: int) -> None:
         """The script's own loop goes on after `steps` optimizer steps. It chooses its epoch and its batches by itself.
 
-        `own_steps` is the count from which it does so, if that is lower. `Cursor.pass_counted_epochs` has an example.
         A script may look at a batch before it loads its checkpoint. A load after the first update changes no count.
         """
         progress, steps = self.progress, checked_count("the checkpoint's step", steps)
         if not self.has_joined:
             self.start_at(steps, progress.epoch, progress.step - progress.epoch_start)
-            self.configure(own_steps=steps if own_steps is None else own_steps)
         elif not progress.updates:
             progress.updates = steps
 
@@ -267,7 +264,7 @@ class Session:
             findings.check_skipped_push(self.setup, self.backend, last)
         self.end_window()
         step, self._paused = self._paused, None
-        if step and not self.cursor.is_past_schedule:
+        if step:
             return self._open(step)
         try:
             self._follow_new_parameters()
@@ -286,9 +283,6 @@ class Session:
             return self.phase
         if not self.setup.has_all_components:
             self.components.complete()
-        setup = self.setup
-        if setup.has_lagging_counter and isinstance(setup.order, Order) and 0 < setup.own_steps < self.progress.step:
-            self.cursor.pass_counted_epochs(setup.own_steps, setup.epoch_steps)
         self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
         self._update_guard.guard_optimizers()
         replica = self._make_replica()
@@ -449,13 +443,11 @@ class Session:
 
         On the parameter server, a worker that joins or resumes gets no scheduler's state. The dummy window shows
         whether the script calls its scheduler in each step. The scheduler can then catch up before the first real
-        update. Or the schedule turns out to be over.
+        update.
         """
         setup, schedules = self.setup, self.replica.schedules
-        end = self.replica.schedule_end
-        may_be_over = end is not None and end <= step.window.step and schedules[0].is_unobserved
         may_lag = self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)
-        if not (may_lag or may_be_over):
+        if not may_lag:
             return None
         if not setup.order:
             text = (
@@ -485,10 +477,6 @@ class Session:
                 self.backend, "only some workers have left their loop, and that has ended the epoch for all"
             )
         if or_dummy and not self.cursor.has_had_window:
-            return self.dummy_window()
-        # Another worker has made the schedule's last step. The loop's body runs once more, so that it can save at that
-        # step.
-        if self.cursor.is_past_schedule and last and last.window.counts and last.window.step + 1 < self.progress.step:
             return self.dummy_window()
         self.cursor.end_loop()
         for watcher in self._watchers:

@@ -65,7 +65,6 @@ class Setup:
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
     own_epoch_steps: int = 0  # Steps in an epoch of a script without a loader, or 0 if it does not say.
-    own_steps: int = 0  # First value of the loop's own count of steps. A checkpoint of the script raises it.
     loader: DataLoader[object] | None = None
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
@@ -94,11 +93,6 @@ class Setup:
     def has_one_exchange(self) -> bool:
         """Whether a window's gradient is sent only once, however many batches it has."""
         return bool(self.settings.policy)
-
-    @property
-    def has_lagging_counter(self) -> bool:
-        """Whether the script may count its steps by itself, although its loop runs only some of them."""
-        return bool(self.settings.policy) and self.has_own_loop and self.depends_on_iteration_count
 
     @property
     def must_slice(self) -> bool:

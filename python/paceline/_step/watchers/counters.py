@@ -37,6 +37,20 @@ def _fix() -> str:
     return "Use paceline.steps() for limits and schedules" + advice.choose(declare, "")
 
 
+def _policy_warning() -> str:
+    """With speeds 1 and 1/2, the faster worker's `step += 1` is at 100 when the run has made 150 steps."""
+    ways = ["set the limit in epochs", "count with paceline.steps()"]
+    if accumulation := advice.shared_accumulation():
+        ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
+    text = (
+        f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may "
+        "differ from the run's steps. A limit in steps then ends late and passes the end of the learning-rate "
+        f"schedule, and files get other numbers. To avoid that, {', or '.join(ways)}"
+    )
+    declare = ". If the loop depends on no counter, give paceline.prepare() depends_on_iteration_count=False"
+    return text + advice.choose(declare, "")
+
+
 class CounterWatch(Watcher):
     """Reports how shifts affect the run's verdict.
 
@@ -49,6 +63,8 @@ class CounterWatch(Watcher):
     - If a script leaves its loop in an aborted step, the result differs.
     - If the main script leaves its loop after it was idle for the epoch, the result is unchecked.
 
+    Under a policy, only the first rule applies.
+
     These findings take effect at no agreed step, because the workers may notice them at different times.
     """
 
@@ -57,6 +73,7 @@ class CounterWatch(Watcher):
     ) -> None:
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
+        self._report_count = functools.cache(functools.partial(backend.report, Effect.UNCHECKED, "own_count"))
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
         self._shifts: Shifts = Shifts(setup, cursor, replica.progress.step, earlier._shifts if earlier else None)
         self._dependencies = Dependencies(setup, replica, cursor)
@@ -65,6 +82,8 @@ class CounterWatch(Watcher):
         if setup.settings.exact and self._may_count:
             text = "the run waits for late workers, because it has --exact, and the loop may keep a count of its own"
             self._report(Effect.WAITS, "own_count", f"{text}. {_fix()}")
+        if setup.settings.policy and self._may_count and setup.settings.is_main_now:
+            backend.report(Effect.NOTE, "own_count", _policy_warning())
 
     # ---- the script ----
 
@@ -166,13 +185,13 @@ class CounterWatch(Watcher):
         if not (shift and self._may_count):
             return
         text = f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}"
-        if shift is Shift.MICRO_BATCHES:
+        if shift is Shift.MICRO_BATCHES and not self._setup.settings.policy:
             text += ". With --exact, each worker runs all iterations"
-        self._report(Effect.UNCHECKED, "own_count", text)
+        self._report_count(text)
 
     def _note_position(self, step: int) -> None:
         was_idle = self._shifts.move_to(step)
-        if was_idle and self._setup.has_own_loop and self._setup.settings.is_main_now:
+        if (was_idle or self._setup.settings.policy) and self._setup.settings.is_main_now:
             self._note_contribution()  # Its count decides what the script saves, and when it stops.
 
     def _check_private_state(self, cause: Shift) -> None:

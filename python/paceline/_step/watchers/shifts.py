@@ -67,7 +67,7 @@ class Shifts:
     def move_to(self, step: int) -> bool:
         """The loop has reached this step.
 
-        Returns True if the worker has been idle for steps of lockstep since its last one.
+        Returns True if the worker has been idle for some steps since its last one.
         """
         dry_runs, self.dry_runs = self.dry_runs, 0
         expected, self._next_step = self._next_step + dry_runs, step
@@ -79,7 +79,7 @@ class Shifts:
         self._add(Shift.SKIP)
         if self._last_mode is not None or self._cursor.restores > 1:
             self._has_only_resumed = False
-        return self._last_mode not in (None, "pushed")
+        return self._last_mode is not None
 
     def count_window(self, window: Window) -> None:
         """Counts a window that is no dry run."""
