@@ -28,7 +28,7 @@ class NoiseWatch(Watcher):
     """Compares the global generators before a window's first read and after its update."""
 
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
-        self._setup, self._replica = setup, replica
+        self._setup = setup
         self._report = functools.cache(backend.report)
         self._devices = replica.model.accelerators()
         self._norms = replica.model.layers_of(_compat.BatchNorm)
