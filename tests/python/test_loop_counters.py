@@ -112,6 +112,8 @@ class Script:
                                 for name, tensor in model.state_dict().items()
                             }
                         )
+                elif has("schedules_batches"):
+                    scheduler.step()
                 if has("decays"):
                     model[2].bias.data *= 0.9
         if session and not session.settings.code:
@@ -300,6 +302,13 @@ def test_a_run_admits_what_shows_only_after_a_repeat(habit, kind):
         run = EVENTS[event]()
         run.train(Script(f"counts declares {habit}"), 2)
         assert kinds(run, Effect.DIFFERENCE) == expected
+
+
+def test_a_declared_loop_differs_if_its_scheduler_follows_micro_batches():
+    script, run = Script("declares schedules_batches", batch_size=2, window=4), FakeRun(lambda step: [4, 4])
+    with pytest.raises(AssertionError, match="not close"):
+        assert_as_alone(run.train(script, 2), script)
+    assert kinds(run, Effect.DIFFERENCE) == {"scheduler_in_window"} and not kinds(run, Effect.UNCHECKED)
 
 
 def test_a_worker_that_leaves_its_loop_in_an_audit_makes_the_run_skip_no_epoch():
