@@ -70,7 +70,7 @@ ENDLESS = {**QUICK, "cluster__step_floor_ms": "[20, 20, 20]", "train__samples": 
 HELD = {**QUICK, "cluster__step_floor_ms": "[20, 20, 20]", "hold": 65}  # A worker has about 80 steps.
 # Options of `run`. On a busy machine any worker may be late, and some tests need each worker in each step.
 NO_TAKEOVER = ["--set", "sync.take_over=false"]
-FORCE_SHARING = ["--set", "sync.force_sharing=true"]  # All workers share exact steps, even if one alone is faster.
+FORCE_SHARING = ["--set", "sync.force_sharing=true"]  # All workers share each step, even if one alone is faster.
 
 _started = []
 

@@ -29,7 +29,7 @@ import live
 sys.path.append(str(live.ROOT / "tests"))
 from hosts import Hosts  # noqa: E402
 
-FAILOVERS = {"split batches": [], "`--sync bsp`": ["--sync", "bsp"]}
+FAILOVERS = {"lockstep": [], "`--sync bsp`": ["--sync", "bsp"]}
 FAILOVER_SCRIPT = """
 import os, time, torch, paceline
 model = torch.nn.Linear(500, 500)

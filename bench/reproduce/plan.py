@@ -93,8 +93,8 @@ def against_ssp(cluster: Cluster, policy: str, recipe: Recipe) -> Contest:
 
 
 def rivals(cluster: Cluster) -> list[Setup]:
-    split = Setup(cluster, "split:force_sharing=true")
-    return [Setup(cluster, "asp"), Setup(cluster, RINGMASTER), Setup(cluster, "backup:1"), split]
+    lockstep = Setup(cluster, "lockstep:force_sharing=true")
+    return [Setup(cluster, "asp"), Setup(cluster, RINGMASTER), Setup(cluster, "backup:1"), lockstep]
 
 
 DYNAMIC_PUBLISHED = [

@@ -27,7 +27,7 @@ import numpy
 _FOLDER = live.ROOT / "build/two-architectures"
 _PYTHON = _FOLDER / "aarch64"
 _RUNS = {
-    "exact": ["--split-batches", "on", *live.FORCE_SHARING, *live.NO_TAKEOVER],
+    "synchronous": ["--split-batches", "on", *live.FORCE_SHARING, *live.NO_TAKEOVER],
     "local": ["--split-batches", "on", "--merge"],
 }
 # The kernel starts each aarch64 program under QEMU, but only in this user namespace.
@@ -140,9 +140,12 @@ def main():
         x86, arm = train(name)
         is_right = arm["system"] == ["aarch64", "glibc 2.28"]
         is_right &= min(x86["samples"], arm["samples"]) > 0 and x86["samples"] + arm["samples"] == alone["samples"]
-        # After an exact step each host runs its own optimizer. After local steps both hosts get the same merged model.
+        # After a synchronous step each host runs its own optimizer.
+        # After local steps both hosts get the same merged model.
         is_right &= (
-            max(distance(x86, alone), distance(arm, alone)) < 1e-5 if name == "exact" else distance(x86, arm) == 0
+            max(distance(x86, alone), distance(arm, alone)) < 1e-5
+            if name == "synchronous"
+            else distance(x86, arm) == 0
         )
         distances = [f"{distance(arm, other):.0e}" for other in (x86, alone)]
         rows.append([name, x86["samples"], arm["samples"], *distances, arm["loss"], "right" if is_right else "WRONG"])

@@ -55,7 +55,7 @@ TEST(MemoryNeed, WarnsIfOnlyTheJournalOfExactStepsDoesNotFit) {
   const MemoryRoom room{.free = 70 * kBillion, .total = 70 * kBillion};
   EXPECT_NE(judge_memory(adamw(), room).value(), "");
   EXPECT_EQ(memory_need(adamw()).peak - memory_need(merging()).peak, (24 - 2 * 4) * kBillion)
-      << "exact steps have a journal, but no base on either worker";
+      << "synchronous steps have a journal, but no base on either worker";
 }
 
 TEST(MemoryNeed, OnlyTheHostsOfTheServersShareThem) {

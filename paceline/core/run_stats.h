@@ -90,7 +90,7 @@ struct WorkerStats {
   float loss = 0;           // Loss of its last step.
   Duration compute{};       // Duration of its last step.
   Duration busy{};          // Total duration of its reported steps.
-  std::uint64_t share = 0;  // Its positions in a batch, with split batches.
+  std::uint64_t share = 0;  // Its positions in a batch, in lockstep.
   Contribution applied;
   Contribution supplied;     // `applied` when the samples ran out, with at least one push.
   std::string machine = {};  // Name of its host. Empty until the worker joins.
@@ -261,7 +261,7 @@ struct RunTimes {
   bool operator==(const RunTimes&) const = default;
 };
 
-// How a run with split batches trains, and what that gains.
+// How a run in lockstep trains, and what that gains.
 struct LockstepStats {
   protocol::Mode mode = protocol::Mode::Alone;
   std::string reason = {};  // One sentence on what the run has chosen, and why.

@@ -9,8 +9,8 @@
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/lab/lockstep.h"
 #include "paceline/lab/sim_observer.h"
-#include "paceline/lab/split.h"
 #include "paceline/parameter_server/push/coded/library.h"
 #include "paceline/sim/simulate.h"
 
@@ -170,7 +170,7 @@ class Job {
     if (history != nullptr) *history = frames.finish(result.ended, result.stats);
     Outcome outcome = outcome_of(result, scenario.run);
     outcome.compute_seconds = took;
-    if (is_first() && !splits()) outcome.decisions_sha256 = hash.hex();
+    if (is_first() && !runs_lockstep()) outcome.decisions_sha256 = hash.hex();
     if (auto ok = validate(outcome); !ok) return fail(ok.error());
     return outcome;
   }
@@ -180,17 +180,17 @@ class Job {
  private:
   const Candidate& candidate() const { return experiment_.candidates[candidate_]; }
   bool is_first() const { return seed_ == experiment_.first_seed; }
-  bool splits() const { return !candidate().make && is_split(candidate().policy); }
+  bool runs_lockstep() const { return !candidate().make && is_lockstep(candidate().policy); }
   bool is_coded() const { return !candidate().make && is_code(candidate().policy); }
 
   Result<sim::SimResult> simulate(const sim::Scenario& scenario,
                                   const sim::SimOptions& options) const {
-    if (!splits()) return sim::simulate(scenario, options);
+    if (!runs_lockstep()) return sim::simulate(scenario, options);
     if (experiment_.decisions) {
-      return fail(Code::InvalidArgument, "split has no policy, so it makes no decisions",
-                  "leave out --decisions or split");
+      return fail(Code::InvalidArgument, "lockstep has no policy, so it makes no decisions",
+                  "leave out --decisions or lockstep");
     }
-    return run_split(scenario, *parse_split(scenario.policy), options);
+    return run_lockstep(scenario, *parse_lockstep(scenario.policy), options);
   }
 
   sim::Scenario scenario_with(const Sources& sources) {
@@ -208,13 +208,13 @@ class Job {
       scenario.dataset_size = experiment_.training->dataset_size;
     } else {
       run.samples = kUnbounded;
-      run.batch_size = splits() ? kPartsOfWorker * run.workers : 1;
+      run.batch_size = runs_lockstep() ? kPartsOfWorker * run.workers : 1;
       run.timeouts.start = kStartTimeout;
       scenario.dataset_size = kDataset;
     }
     run.seed = seed_;
     run.takes_over = !scenario.policy.ends_with(kNoTakeover);
-    if (!splits()) scenario.policy = without_takeover_option(scenario.policy);
+    if (!runs_lockstep()) scenario.policy = without_takeover_option(scenario.policy);
     run.code.clear();  // The candidate replaces the configuration's code and policy.
     if (is_coded()) {
       run.code = candidate().policy;
@@ -363,12 +363,12 @@ bool is_code(std::string_view spelling) {
          coding::codes().end();
 }
 
-bool is_split(std::string_view spelling) {
-  return trim(spelling.substr(0, spelling.find_first_of(":,"))) == kSplit;
+bool is_lockstep(std::string_view spelling) {
+  return trim(spelling.substr(0, spelling.find_first_of(":,"))) == kLockstep;
 }
 
 Result<std::vector<std::string>> split_candidates(std::string_view list) {
-  std::vector<std::string> codes = {std::string(kSplit)};
+  std::vector<std::string> codes = {std::string(kLockstep)};
   for (const coding::CodeEntry& entry : coding::codes()) {
     codes.push_back(entry.name);
     const std::string around = cat(coding::low_rank_code().name, "(", entry.name);
@@ -385,12 +385,12 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
     if (!code) return fail(code.error());
     return code->spec();
   }
-  if (is_split(candidate.policy)) {
-    return parse_split(candidate.policy).map(&SplitOptions::spec);
+  if (is_lockstep(candidate.policy)) {
+    return parse_lockstep(candidate.policy).map(&LockstepOptions::spec);
   }
   if (const std::size_t at = candidate.policy.find("merge="); at != std::string::npos) {
     return fail(Code::InvalidArgument, cat("'", candidate.policy, "': a policy makes no merges"),
-                cat("write ", kSplit, ":", candidate.policy.substr(at)));
+                cat("write ", kLockstep, ":", candidate.policy.substr(at)));
   }
   const auto policy = sync::make_policy(without_takeover_option(with_colon(candidate.policy)));
   if (!policy) return fail(policy.error());

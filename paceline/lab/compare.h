@@ -59,7 +59,7 @@ struct Outcome {
   std::optional<double> test_accuracy;        // From the last evaluation.
   std::optional<double> validation_accuracy;  // Of the same weights.
   std::uint64_t local_steps = 1;              // Mean steps of a worker between two merges.
-  std::string local_steps_reason;             // What split has chosen, and why.
+  std::string local_steps_reason;             // What lockstep has chosen, and why.
   std::string param_sha256;                   // A live run's summary has the same hash.
   std::vector<core::EvaluationStats> evaluations;
   std::string decisions_sha256;  // Only for the first seed.
@@ -106,8 +106,8 @@ struct Training {
 };
 
 struct Candidate {
-  // A policy, kSplit with its options (split.h), a gradient code under bsp, or the name of the
-  // user's own policy.
+  // A policy, kLockstep with its options (lockstep.h), a gradient code under bsp, or the name of
+  // the user's own policy.
   std::string policy;
   // Makes the user's own policy. Null for a registered one.
   std::function<std::unique_ptr<sync::SyncPolicy>()> make;
@@ -119,7 +119,7 @@ Result<std::string> spelling_of(const Candidate& candidate, std::uint32_t worker
 Result<std::vector<std::string>> spellings_of(const std::vector<Candidate>& candidates,
                                               std::uint32_t workers);
 bool is_code(std::string_view spelling);
-bool is_split(std::string_view spelling);
+bool is_lockstep(std::string_view spelling);
 // Splits a list of policies and codes, such as "bsp,ssp:3,grouped:s=1,d=3".
 Result<std::vector<std::string>> split_candidates(std::string_view list);
 

@@ -248,25 +248,25 @@ Experiment trained(std::initializer_list<const char*> policies) {
   return experiment;
 }
 
-TEST(Split, LearnsWhatOneWorkerLearnsAloneAndSooner) {
-  Experiment experiment = trained({"split"});
+TEST(Lockstep, LearnsWhatOneWorkerLearnsAloneAndSooner) {
+  Experiment experiment = trained({"lockstep"});
   experiment.training->run.batch_size = 6;
   experiment.training->run.optimizer.momentum = 0.9;
   experiment.cluster.workers[1].presence = {{.joins = 10}};  // It needs the optimizer's state.
-  const Outcome split = compared(experiment).policies.at(0).outcomes[0];
+  const Outcome lockstep = compared(experiment).policies.at(0).outcomes[0];
   experiment.candidates = {{.policy = "bsp"}};
   experiment.training->run.batch_size = 24;
   experiment.cluster.workers.resize(1);
   const Outcome alone = compared(experiment).policies.at(0).outcomes[0];
-  EXPECT_NEAR(split.test_accuracy.value(), alone.test_accuracy.value(), 1e-5);
+  EXPECT_NEAR(lockstep.test_accuracy.value(), alone.test_accuracy.value(), 1e-5);
   // The cluster gives the time of a step, whatever its batch. So `alone` had four times the speed.
-  EXPECT_LT(split.seconds, 4 * alone.seconds / 2);
-  EXPECT_GT(split.steps[1], 50U);
+  EXPECT_LT(lockstep.seconds, 4 * alone.seconds / 2);
+  EXPECT_GT(lockstep.steps[1], 50U);
 }
 
-TEST(Split, UsesAWorkerAgainThatReturns) {
+TEST(Lockstep, UsesAWorkerAgainThatReturns) {
   for (const bool dies : {false, true}) {
-    Experiment experiment = plain({"split"});
+    Experiment experiment = plain({"lockstep"});
     experiment.steps.reset();
     experiment.seconds = 40;
     experiment.cluster.workers[0].presence = {{.leaves = 5, .dies = dies}, {.joins = 15}};
@@ -276,15 +276,15 @@ TEST(Split, UsesAWorkerAgainThatReturns) {
   }
 }
 
-TEST(Split, TakesOverFromWorkersThatStall) {
-  Experiment experiment = plain({"split:take_over=false", "split"});
+TEST(Lockstep, TakesOverFromWorkersThatStall) {
+  Experiment experiment = plain({"lockstep:take_over=false", "lockstep"});
   experiment.cluster = profile("stalls");
   const auto policies = compared(experiment).policies;
   EXPECT_GT(policies.at(0).outcomes[0].seconds, 1.1 * policies.at(1).outcomes[0].seconds);
 }
 
-TEST(Split, RefusesAClusterThatIsTooLarge) {
-  Experiment experiment = plain({"split"});
+TEST(Lockstep, RefusesAClusterThatIsTooLarge) {
+  Experiment experiment = plain({"lockstep"});
   experiment.cluster = equal_cluster(65);
   EXPECT_THAT(compared(experiment).failed.at(0).error.what, HasSubstr("at most 64 workers"));
 }
@@ -371,13 +371,13 @@ TEST(Winner, IsTheFirstAtTheTargetAndElseTheFastest) {
   EXPECT_THAT(reach(2, 4, 11), HasSubstr("ranges over the seeds overlap"));
 }
 
-TEST(Spelling, SplitHasTheOptionsOfARun) {
-  EXPECT_THAT(*split_candidates("split,bsp,split,merge=true,merge_steps=8"),
-              ElementsAre("split", "bsp", "split:merge=true,merge_steps=8"));
-  EXPECT_EQ(spelling_of({.policy = "split,merge=true,merge_steps=8"}, 4),
-            "split:merge=true,merge_steps=8");
-  for (const char* wrong : {"split:3", "split:take_over", "split:code=frc:s=1",
-                            "split:merge_steps=2", "split:merge=true,force_sharing=true"}) {
+TEST(Spelling, LockstepHasTheOptionsOfARun) {
+  EXPECT_THAT(*split_candidates("lockstep,bsp,lockstep,merge=true,merge_steps=8"),
+              ElementsAre("lockstep", "bsp", "lockstep:merge=true,merge_steps=8"));
+  EXPECT_EQ(spelling_of({.policy = "lockstep,merge=true,merge_steps=8"}, 4),
+            "lockstep:merge=true,merge_steps=8");
+  for (const char* wrong : {"lockstep:3", "lockstep:take_over", "lockstep:code=frc:s=1",
+                            "lockstep:merge_steps=2", "lockstep:merge=true,force_sharing=true"}) {
     EXPECT_FALSE(spelling_of({.policy = wrong}, 4)) << wrong;
   }
 }

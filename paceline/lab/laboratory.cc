@@ -9,7 +9,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/lab/cluster_spec.h"
-#include "paceline/lab/split.h"
+#include "paceline/lab/lockstep.h"
 #include "paceline/lab/training.h"
 #include "paceline/os/process.h"
 #include "paceline/os/self.h"
@@ -139,12 +139,12 @@ Status check_set(const SimArgs& args) {
     if (set->key == "sync.policy" || set->key == "code.scheme") {
       return refuse(cat("give --compare ", set->value));
     }
-    if (set->key == "sync.split_batches") return refuse(cat("give --compare ", kSplit));
+    if (set->key == "sync.split_batches") return refuse(cat("give --compare ", kLockstep));
     if (set->key == "sync.take_over")
-      return refuse("give --compare split:take_over=false, or dssp:take_over=false");
+      return refuse("give --compare lockstep:take_over=false, or dssp:take_over=false");
     if (set->key == "sync.merge" || set->key == "sync.force_sharing") {
       const std::string name = set->key.substr(set->key.find('.') + 1);
-      return refuse(cat("give --compare ", kSplit, ":", name, "=", set->value));
+      return refuse(cat("give --compare ", kLockstep, ":", name, "=", set->value));
     }
     if (set->key == "run.dir") return refuse("leave it out: nothing is kept of the runs");
     if (!set->key.starts_with("cluster.")) continue;

@@ -16,7 +16,8 @@ using cli::Option;
 
 std::vector<Option> sim_options(SimArgs& args) {
   return {
-      {"--compare POLICIES", cat("Policies, codes or `split` (", args.compare, ")"), &args.compare},
+      {"--compare POLICIES", cat("Policies, codes or `lockstep` (", args.compare, ")"),
+       &args.compare},
       {.name = "--cluster NAME|FILE",
        .doc = cat("A cluster file, a run's folder, or one of ", join(cluster_names())),
        .target = &args.cluster,

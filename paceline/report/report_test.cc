@@ -97,7 +97,7 @@ TEST(ReportTextTest, NamesTheCodeAndWhoWasNotNeeded) {
 TEST(ReportTextTest, CountsStepsInLockstepAndBatchesUnderAPolicy) {
   std::vector<ReportRun> runs{{{{"batches", 45}}, ""}};
   EXPECT_THAT(report_text(runs), testing::ContainsRegex("batches +45"));
-  runs[0].summary["mode"] = "exact";
+  runs[0].summary["mode"] = "synchronous";
   EXPECT_THAT(report_text(runs), testing::ContainsRegex("steps +45"));
   EXPECT_THAT(report_text(runs), Not(testing::ContainsRegex("batches +45")));
 }

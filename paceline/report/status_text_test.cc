@@ -14,8 +14,8 @@ using testing::HasSubstr;
 using testing::IsEmpty;
 
 Json status_of_hosts(const std::vector<std::string>& hosts) {
-  Json status = Json::parse(R"({"phase": "training", "mode": "exact", "exact": true, "step": 420,
-      "total_steps": 1000, "progress": 0.42, "seconds_left": 130, "speedup": 1.38,
+  Json status = Json::parse(R"({"phase": "training", "mode": "synchronous", "exact": true,
+      "step": 420, "total_steps": 1000, "progress": 0.42, "seconds_left": 130, "speedup": 1.38,
       "samples_per_second": 682, "metrics": {"loss": 0.312}, "workers": []})");
   const auto count = static_cast<double>(hosts.size());
   for (const std::string& host : hosts) {
@@ -41,7 +41,7 @@ TEST(StatusTextTest, ShowsEachMachine) {
   status["alerts"] = Json::array({active_alert("lost", 3, "worker 3 is lost", "")});
   EXPECT_THAT(status_block(status, "http://localhost:1/", kPlainWindow),
               ElementsAre("paceline training  ########----------  42%  step 420/1000  ETA 2m",
-                          "  loss 0.3120  speed-up 1.38x  682 samples/s  mode exact",
+                          "  loss 0.3120  speed-up 1.38x  682 samples/s  mode synchronous",
                           "  gpubox (3)  ########--  75% of samples  512/s  waiting 10%",
                           "  laptop      ###-------  25% of samples  away", "! worker 3 is lost",
                           "  http://localhost:1/"));

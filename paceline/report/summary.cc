@@ -404,7 +404,7 @@ Json difference_json(const core::Difference& difference) {
 }  // namespace
 
 std::string_view to_string(protocol::Mode mode) {
-  constexpr std::string_view kNames[] = {"alone", "exact", "local"};
+  constexpr std::string_view kNames[] = {"alone", "synchronous", "local"};
   return kNames[static_cast<std::size_t>(mode)];
 }
 

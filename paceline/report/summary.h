@@ -47,12 +47,12 @@ struct RunOutcome {
   std::optional<DataFacts> data = {};
 };
 
-std::string_view to_string(protocol::Mode mode);  // "exact"
+std::string_view to_string(protocol::Mode mode);  // "synchronous"
 
 // A step of a C++ model is a batch, so that its curves compare under all policies.
 std::uint64_t step_at(const store::RunSpec& config, std::uint64_t samples);
 
-// Returns false for a script with split batches.
+// Returns false for a script in lockstep.
 bool has_servers(const store::RunSpec& config, const core::RunStats& stats);
 
 // Returns the fields that the summary and the status share: the speed-up, how the run trains, how

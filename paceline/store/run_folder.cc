@@ -96,7 +96,7 @@ Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clo
   if (is_aside) dir /= kAside;
   if (auto ok = make_parent(dir); !ok) return fail(ok.error());
   const std::string_view policy =
-      config.is_lockstep() ? "split" : split(config.sync.policy, ':').front();
+      config.is_lockstep() ? "lockstep" : split(config.sync.policy, ':').front();
   const std::string name = cat(stamp(now), "-", policy, "-", config.run.seed);
   RunFolder run;
   for (int i = 1; i <= kNameTries; ++i) {

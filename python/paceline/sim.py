@@ -198,12 +198,12 @@ class Comparison:
           had the push, and when the push was in the model.
         - `version` is that of the parameters which the worker used. `staleness` counts the updates since then.
 
-        Pushes that were never applied come last, and their `applied` is NaN. `split` makes no pushes.
+        Pushes that were never applied come last, and their `applied` is NaN. `lockstep` makes no pushes.
         """
         import numpy
 
-        if _is_split(policy):
-            raise InvalidArgument("split makes no pushes", "`paceline sim --report` shows its steps", "policy")
+        if _is_lockstep(policy):
+            raise InvalidArgument("lockstep makes no pushes", "`paceline sim --report` shows its steps", "policy")
 
         columns = self._result.pushes(self._index(policy))
         return {
@@ -215,7 +215,7 @@ class Comparison:
     def frame(self) -> pandas.DataFrame:
         """Returns the `pushes` of all policies as one pandas table, with a column `policy`."""
         pandas = _pandas()
-        names = [outcome.policy for outcome in self.policies if not _is_split(outcome.policy)]
+        names = [outcome.policy for outcome in self.policies if not _is_lockstep(outcome.policy)]
         frames = [pandas.DataFrame(self.pushes(name)) for name in names]
         joined = pandas.concat(frames, keys=names, names=["policy", None])
         return joined.reset_index("policy").reset_index(drop=True)
@@ -287,8 +287,8 @@ class Comparison:
         return f"<comparison of {names} on {self.cluster}>"
 
 
-def _is_split(policy: str) -> bool:
-    return policy == "split" or policy.startswith(("split:", "split,"))
+def _is_lockstep(policy: str) -> bool:
+    return policy == "lockstep" or policy.startswith(("lockstep:", "lockstep,"))
 
 
 def _pandas() -> Any:

@@ -112,7 +112,7 @@ void bind_position(nb::module_& module) {
       .def_ro("step", &Position::step)
       .def_prop_ro(
           "mode", [](const Position& self) { return std::string(report::to_string(self.mode)); },
-          nb::sig("def mode(self) -> typing.Literal['alone', 'exact', 'local']"))
+          nb::sig("def mode(self) -> typing.Literal['alone', 'synchronous', 'local']"))
       .def_prop_ro(
           "parts",
           [](const Position& self) {

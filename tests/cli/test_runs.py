@@ -73,7 +73,7 @@ def test_runs_lists_all_the_oldest_first(paceline, runs):
     assert "no summary" in table and "not-a-run" not in table and "0.8890" in table
 
 
-@pytest.mark.parametrize(("mode", "steps", "batches"), [("exact", "45", "-"), (None, "-", "45")])
+@pytest.mark.parametrize(("mode", "steps", "batches"), [("synchronous", "45", "-"), (None, "-", "45")])
 def test_runs_counts_steps_in_lockstep(paceline, runs, mode, steps, batches):
     (runs / "latest/summary.json").write_text(json.dumps(SUMMARY | {"mode": mode, "batches": 45}))
     head, *rows = (line.split() for line in paceline("runs").out.splitlines())

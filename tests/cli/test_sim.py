@@ -201,7 +201,7 @@ def test_training_gives_accuracy(paceline, tmp_path):
     assert short["policies"][0]["pushes"] == 30
 
 
-@pytest.mark.parametrize("policy", ["asp", "split:force_sharing=true"])
+@pytest.mark.parametrize("policy", ["asp", "lockstep:force_sharing=true"])
 def test_validation_and_test_data_are_the_two_halves_of_the_test_set(paceline, tmp_path, policy):
     (tmp_path / "c.toml").write_text(CONFIG)
     words = ["sim", "--train", "c.toml", "--compare", policy, "--json"]
@@ -212,13 +212,13 @@ def test_validation_and_test_data_are_the_two_halves_of_the_test_set(paceline, t
     assert halves["validation_accuracy"] + halves["test_accuracy"] == pytest.approx(2 * whole["test_accuracy"])
 
 
-def test_split_makes_the_updates_of_bsp_and_pays_for_each_sample(paceline, tmp_path):
+def test_lockstep_makes_the_updates_of_bsp_and_pays_for_each_sample(paceline, tmp_path):
     (tmp_path / "c.toml").write_text(CONFIG)
     equal = ["--set", "cluster.workers=3", "--set", "cluster.step_floor_ms=[1000, 1000, 1000]", "--steps", 100]
-    out = paceline("sim", "--train", "c.toml", *equal, "--compare", "bsp,split:force_sharing=true", "--json").json
-    bsp, split = (policy["by_seed"][0] for policy in out["policies"])
-    assert split["evaluations"][-1]["test_loss"] == pytest.approx(bsp["evaluations"][-1]["test_loss"], rel=1e-3)
-    assert split["seconds"] == pytest.approx(bsp["seconds"], rel=0.1)  # Virtual time.
+    out = paceline("sim", "--train", "c.toml", *equal, "--compare", "bsp,lockstep:force_sharing=true", "--json").json
+    bsp, lockstep = (policy["by_seed"][0] for policy in out["policies"])
+    assert lockstep["evaluations"][-1]["test_loss"] == pytest.approx(bsp["evaluations"][-1]["test_loss"], rel=1e-3)
+    assert lockstep["seconds"] == pytest.approx(bsp["seconds"], rel=0.1)  # Virtual time.
 
 
 def test_the_built_in_task_needs_only_its_data(paceline, refused):

@@ -115,7 +115,7 @@ def test_a_plain_loop_gives_the_weights_of_one_process_with_three_waits_in_a_ste
 def test_blocking_copies_beside_a_cpu(tmp_path, monkeypatch):
     monkeypatch.setenv("PACELINE_BLOCKING_COPIES", "1")
     summary, weights, *_ = train(tmp_path, *FORCE_SHARING, on_cpu=[1])
-    assert summary["mode"] == "exact"
+    assert summary["mode"] == "synchronous"
     assert_trained_as_alone(weights)
 
 
@@ -222,7 +222,7 @@ exchange, gradients = (
     GradientAverager(model, [], False),
 )
 assignment = Assignment(
-    0, "exact", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True
+    0, "synchronous", [], collective=lambda: (exchange, exchange.flat), flat=mock.Mock(), is_compared=True
 )
 gradients.begin(engine, screen=norms.append, assignment=assignment)
 gradients.weight = 3

@@ -46,7 +46,11 @@ ALONE = ["-np", 1]
     [
         pytest.param(ALONE, 0, 1, id="alone"),
         pytest.param(
-            ["-np", 2, "--split-batches", "on", *FORCE_SHARING, *NO_TAKEOVER], 1, 0, id="exact", marks=pytest.mark.full
+            ["-np", 2, "--split-batches", "on", *FORCE_SHARING, *NO_TAKEOVER],
+            1,
+            0,
+            id="synchronous",
+            marks=pytest.mark.full,
         ),
         pytest.param(["-np", 1, "--sync", "bsp"], 0, 0, id="servers", marks=pytest.mark.full),
     ],

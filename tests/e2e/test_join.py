@@ -14,7 +14,7 @@ from conftest import PACELINE
 from open_runs import SCRIPT, OpenRun
 
 POLICY = ["--sync", "elastic_bsp"]
-SPLIT = ["--split-batches", "on"]  # With "auto" a host could sit out, because the model is tiny.
+LOCKSTEP = ["--split-batches", "on"]  # With "auto" a host could sit out, because the model is tiny.
 
 ENDLESS_EVALUATION = """
 is_main = paceline.is_main()
@@ -62,7 +62,7 @@ def wait_for_batches(run, ranks, count=50):
 
 @pytest.mark.full
 def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path, *SPLIT, script=SCRIPT, floor=5)
+    run = OpenRun(hosts, tmp_path, *LOCKSTEP, script=SCRIPT, floor=5)
     wait_for_batches(run, [0], 10)
     run.join(1)
     wait_for_batches(run, [1], 250)
@@ -82,7 +82,7 @@ def test_every_batch_is_trained_once_on_whatever_host(hosts, tmp_path):
 
 @pytest.mark.full
 def test_hosts_join_leave_and_come_back(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path, *SPLIT, script=SCRIPT)
+    run = OpenRun(hosts, tmp_path, *LOCKSTEP, script=SCRIPT)
     run.admit(1, "-np", 2)
     third = run.admit(2)
     wait_for_batches(run, [0, 1, 2, 3])
@@ -107,7 +107,7 @@ def test_hosts_join_leave_and_come_back(hosts, tmp_path):
     assert "the script has failed" in run.errors(1)
 
 
-@pytest.mark.parametrize("mode", [SPLIT, pytest.param(POLICY, marks=pytest.mark.full)], ids=["split", "policy"])
+@pytest.mark.parametrize("mode", [LOCKSTEP, pytest.param(POLICY, marks=pytest.mark.full)], ids=["lockstep", "policy"])
 def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, mode):
     run = OpenRun(hosts, tmp_path, *mode, script=SCRIPT)
     run.admit(1)
@@ -128,7 +128,7 @@ def test_the_scripts_go_on_when_the_first_host_is_switched_off(hosts, tmp_path, 
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("mode", [SPLIT, [*POLICY, "--set=run.checkpoint_every=0"]], ids=["split", "policy"])
+@pytest.mark.parametrize("mode", [LOCKSTEP, [*POLICY, "--set=run.checkpoint_every=0"]], ids=["lockstep", "policy"])
 def test_a_run_fails_if_the_main_machine_is_lost_before_its_script_has_saved(hosts, tmp_path, mode):
     script = SCRIPT.replace("epochs(epochs)", "epochs(1)").partition("paceline.save(")[0] + ENDLESS_EVALUATION
     run = OpenRun(hosts, tmp_path, *mode, "--min-machines", 2, script=script, floor=1)
@@ -142,7 +142,7 @@ def test_a_run_fails_if_the_main_machine_is_lost_before_its_script_has_saved(hos
 
 @pytest.mark.full
 def test_a_leader_that_nobody_can_reach_sums_up_the_whole_run(hosts, tmp_path):
-    run = OpenRun(hosts, tmp_path, *SPLIT, script=SCRIPT)
+    run = OpenRun(hosts, tmp_path, *LOCKSTEP, script=SCRIPT)
     wait_for_batches(run, [0])
     run.admit(1, "--no-listen")
     wait_for_batches(run, [0, 1])

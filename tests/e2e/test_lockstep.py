@@ -1,4 +1,4 @@
-"""The processes of a run with split batches."""
+"""The processes of a run in lockstep."""
 
 import json
 
@@ -43,7 +43,7 @@ def test_each_sample_counts_once_after_a_lost_coordinator_a_stop_and_a_resume(tm
     assert stopped.returncode == 130, stopped.stderr
     first = json.loads((run / "summary.json").read_text())
     assert [failure["role"] for failure in first["failures"]] == ["coordinator"] and first["exact"]
-    assert (first["servers"], first["policy"], first["mode"]) == (0, None, "exact") and min(first["share"]) > 0
+    assert (first["servers"], first["policy"], first["mode"]) == (0, None, "synchronous") and min(first["share"]) > 0
     assert "x (vs. the fastest machine alone)" in stopped.stderr.partition("speed-up:")[2]
     assert "training loss of epoch 2: 2 (all workers)" in stopped.stderr, stopped.stderr
 
@@ -171,7 +171,7 @@ if paceline.is_main():
 @pytest.mark.parametrize(
     "way, first_alert",
     [(FORCE_SHARING, "drift"), pytest.param(["--merge"], "outlier", marks=pytest.mark.full)],
-    ids=["exact", "merge"],
+    ids=["synchronous", "merge"],
 )
 def test_garbage_is_left_out_and_its_worker_is_named(tmp_path, way, first_alert):
     (tmp_path / "train.py").write_text(GARBAGE)

@@ -36,8 +36,8 @@ for epoch in paceline.epochs(3):
         scheduler.step()
 """
 BACK_ENDS = {
-    "split": ["--split-batches", "on", *FORCE_SHARING],
-    "whole": ["--sync", "asp", "--split-batches", "off", "--set", "optimizer.lr_scale=per_update"],
+    "lockstep": ["--split-batches", "on", *FORCE_SHARING],
+    "policy": ["--sync", "asp", "--split-batches", "off", "--set", "optimizer.lr_scale=per_update"],
 }
 
 
@@ -48,7 +48,7 @@ def check_run(folder):
     return json.loads((folder / "runs/latest/summary.json").read_text())
 
 
-@pytest.mark.parametrize("back_end", ["split", pytest.param("whole", marks=pytest.mark.full)])
+@pytest.mark.parametrize("back_end", ["lockstep", pytest.param("policy", marks=pytest.mark.full)])
 def test_a_lone_worker_that_runs_out_of_memory_goes_on_in_several_passes(tmp_path, back_end):
     (tmp_path / "train.py").write_text(SCRIPT)
     done = run_script("train.py", 16, 8, options=["-np", 1, *BACK_ENDS[back_end]], cwd=tmp_path)
@@ -75,7 +75,7 @@ for _ in loader:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("options", [["--merge"], ["--sync", "bsp"]], ids=["split", "whole"])
+@pytest.mark.parametrize("options", [["--merge"], ["--sync", "bsp"]], ids=["lockstep", "policy"])
 def test_a_run_that_cannot_fit_says_so_before_it_trains(tmp_path, options):
     (tmp_path / "train.py").write_text(TOO_LARGE)
     done = run_script(tmp_path / "train.py", options=["-np", 2, *options], cwd=tmp_path)

@@ -80,7 +80,7 @@ def judge(whole, *parts):
 
 
 class FakeRun:
-    """Makes exact steps.
+    """Makes synchronous steps.
 
     `shares(step)` gives the positions of each worker. A worker joins at its first step with a share.
 
@@ -218,7 +218,7 @@ class FakeBackend:
             trainer, tasks = orders[self.step]
             parts = [Part(self.step, 0, self.units)] if self.rank == trainer else []
             audit = Audit(1, [self.tasks[task] for task in tasks if min(task, 1) == self.rank])
-            return Assignment(self.step, "exact", parts, exchange=self, audit=audit)
+            return Assignment(self.step, "synchronous", parts, exchange=self, audit=audit)
         if (run.background_audit or run.audit) and len(run.shares(self.step)) > 1:
             run.wait(lambda: run.rule.audit_result)
         return self.assignment(self.step, self.step)
@@ -241,11 +241,11 @@ class FakeBackend:
     def assignment(self, step, like):
         shares = list(self.run.shares(like))[:: -1 if self.tries else 1]
         if (late := self.run.replays.get(like)) == self.rank:
-            return Assignment(step, "exact", [], exchange=self, is_replay=True)
+            return Assignment(step, "synchronous", [], exchange=self, is_replay=True)
         if late is not None:
             shares[late - 1], shares[late] = shares[late - 1] + shares[late], 0
         begin = sum(shares[: self.rank])
-        mode = "alone" if self.run.background_audit and len(shares) == 1 else "exact"
+        mode = "alone" if self.run.background_audit and len(shares) == 1 else "synchronous"
         return Assignment(
             step, mode, [Part(step, begin, begin + shares[self.rank])], exchange=self, rule=self.run.rule
         )

@@ -164,7 +164,7 @@ def test_a_bucket_leaves_with_its_last_gradient_in_any_order(monkeypatch):
         )
     for _ in range(30):
         exchange = mock.Mock(vector=torch.zeros(25), await_mean=lambda: None)
-        averager.begin(exchange, assignment=Assignment(0, "exact", []))
+        averager.begin(exchange, assignment=Assignment(0, "synchronous", []))
         sent.clear()
         sum(model.parameters[index] * 2 for index in torch.randperm(12)).backward()
         missing = set(range(12))

@@ -77,7 +77,7 @@ def test_an_update_that_only_one_worker_leaves_out_is_a_difference():
 def test_a_short_batch_has_even_parts():
     for cut in range(1, 16):
         for part in (Part(0, 0, cut), Part(0, cut, 16)):
-            (one,) = Division(16).iterations(Assignment(0, "exact", [part]), lambda _: [range(10)], range(16))
+            (one,) = Division(16).iterations(Assignment(0, "synchronous", [part]), lambda _: [range(10)], range(16))
             assert len(one.indices) % 2 == 0
 
 

@@ -249,7 +249,7 @@ def test_parts_cover_each_sample_once_and_are_large_enough(keeps_iterations):
         iterations = [
             one
             for part in parts
-            for one in division.iterations(Assignment(0, "exact", [part]), lambda _: window, window[0])
+            for one in division.iterations(Assignment(0, "synchronous", [part]), lambda _: window, window[0])
         ]
         assert sorted(index for iteration in iterations if iteration.weight for index in iteration.indices) == list(
             range(8 + last)

@@ -3,7 +3,7 @@
 //   paceline-swarm --seeds 1-1000         runs all seeds, and prints each first broken invariant
 //   paceline-swarm --seed 17 --verbose    runs one seed, and prints every message
 //   paceline-swarm tests/scenarios/fast --seeds 1-200    runs the scenarios of a file or folder
-//   paceline-swarm --lockstep --seeds 1-1000    runs scripts with split batches (lockstep/run.h)
+//   paceline-swarm --lockstep --seeds 1-1000    runs scripts in lockstep (lockstep/run.h)
 //   paceline-swarm --hosts --seeds 1-10000      runs both back ends on up to seven hosts (hosts.h)
 //   paceline-swarm --reboots --seeds 1-2000     reboots hosts whose scripts start slowly
 //   paceline-swarm --freezes --seeds 1-2000     freezes as many hosts as a gradient code tolerates

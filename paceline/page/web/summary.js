@@ -7,7 +7,7 @@ const VERDICTS = new Map([
   ["same", "Same as one machine"], ["similar", "Similar to one machine"], ["unchecked", "Unchecked"], ["different", "Different from one machine"],
 ]);
 const MODE_NAMES = new Map([
-  ["alone", "One worker alone"], ["exact", "Synchronous data-parallel"], ["local", "Local SGD"],
+  ["alone", "One worker alone"], ["synchronous", "Synchronous data-parallel"], ["local", "Local SGD"],
 ]);
 
 const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition"].includes(alert.kind);

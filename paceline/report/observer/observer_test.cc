@@ -432,7 +432,7 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   EXPECT_THAT(advice(status, {}), HasSubstr("are idle"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};
   EXPECT_THAT(advice(status, {.has_network = true}), HasSubstr("a faster network"));
-  status["mode"] = "exact";
+  status["mode"] = "synchronous";
   status["time"] = {{"computing", 0.5}, {"waiting", 0.3}, {"late", 0.2}};
   EXPECT_THAT(advice(status, {}), HasSubstr("Late workers lose 20%"));
   status["time"] = {{"computing", 0.9}, {"sending", 0.1}};

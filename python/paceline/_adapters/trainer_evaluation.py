@@ -164,7 +164,7 @@ class SharedEvaluation:
 
     def _may_evaluate_after(self, window: Window) -> bool:
         setup = self._session.setup
-        is_synchronous = window.counts and window.assignment and window.assignment.mode == "exact"
+        is_synchronous = window.counts and window.assignment and window.assignment.mode == "synchronous"
         if not is_synchronous or self._trainer.args.eval_strategy == "no":
             return False
         return window.is_last(setup) or setup.sync_step() == window.step + 1

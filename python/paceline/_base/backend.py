@@ -21,7 +21,7 @@ from paceline._worker import ValueSource as ValueSource
 ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
 
-Mode = Literal["alone", "exact", "local", "pushed"]  # The last one is that of the parameter server.
+Mode = Literal["alone", "synchronous", "local", "pushed"]  # The last one is that of the parameter server.
 
 
 class Phase(NamedTuple):

@@ -110,7 +110,7 @@ class LockstepBackend:
             position.mode,
             [part for begin, end in position.parts for part in self._by_step(begin, end)],
             position.is_extra,
-            exchange=self if position.mode == "exact" else None,
+            exchange=self if position.mode == "synchronous" else None,
             is_replay=position.is_replay,
             screen=self._worker.may_apply if position.is_screened else None,
             rule=position.rule,
@@ -123,7 +123,7 @@ class LockstepBackend:
 
     def _prepare_step(self, position: Position) -> None:
         """Joins the step's process group, and frees the memory that the step does not need."""
-        is_synchronous = position.mode == "exact"
+        is_synchronous = position.mode == "synchronous"
         if is_synchronous and not position.audit.number:
             self._replica.base.drop()
         elif position.mode != "local":

@@ -194,7 +194,7 @@ class AuditWindows:
         if not audited:
             return []
         part = self._part_of_task(task, audited)
-        iterations = division.iterations(Assignment(0, "exact", [part]), lambda _: audited, audited[0])
+        iterations = division.iterations(Assignment(0, "synchronous", [part]), lambda _: audited, audited[0])
         if task.swaps and iterations:
             iterations = self._swapped(iterations, task.swaps)
         # All workers of a step must exchange equally often. And a short batch may be too small for two parts.

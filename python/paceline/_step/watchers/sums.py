@@ -100,7 +100,7 @@ class LossReport(Watcher):
             return
         if replica.epoch_loss.epoch != window.epoch:
             replica.epoch_loss = EpochLoss(window.epoch)
-        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "exact")
+        epoch, is_whole = replica.epoch_loss, window.assignment.mode in ("alone", "synchronous")
         if is_whole:
             epoch.whole_steps += 1
         epoch.steps = window.index + 1

@@ -1,4 +1,4 @@
-#include "paceline/lab/split.h"
+#include "paceline/lab/lockstep.h"
 
 #include <algorithm>
 #include <atomic>
@@ -21,7 +21,8 @@ namespace {
 
 using sim::lockstep::Model;
 
-constexpr std::uint32_t kMaxSplitWorkers = 64;  // An exchange has a message for each pair of hosts.
+// An exchange has a message for each pair of hosts.
+constexpr std::uint32_t kMaxLockstepWorkers = 64;
 // Size of a model that stands in for a larger one. It must be sent in several pieces, as that does.
 constexpr double kStandInFloats = 128U << 10U;
 constexpr std::size_t kDrainEvery = 1024;  // inputs
@@ -209,17 +210,17 @@ class SourceLearner final : public sim::lockstep::Learner {
 
 }  // namespace
 
-std::string SplitOptions::spec() const {
+std::string LockstepOptions::spec() const {
   std::vector<std::string> options;
   if (merges) options.emplace_back("merge=true");
   if (merge_steps) options.push_back(cat("merge_steps=", *merge_steps));
   if (forces_sharing) options.emplace_back("force_sharing=true");
   if (!takes_over) options.emplace_back("take_over=false");
-  return cat(kSplit, options.empty() ? "" : ":", join(options, ","));
+  return cat(kLockstep, options.empty() ? "" : ":", join(options, ","));
 }
 
-Result<SplitOptions> parse_split(std::string_view text) {
-  SplitOptions options;
+Result<LockstepOptions> parse_lockstep(std::string_view text) {
+  LockstepOptions options;
   const std::size_t name = text.find_first_of(":,");
   if (name == text.npos) return options;
   const std::map<std::string_view, bool*> switches{{"merge", &options.merges},
@@ -257,19 +258,19 @@ Result<SplitOptions> parse_split(std::string_view text) {
   return options;
 }
 
-Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptions& split,
-                                 const sim::SimOptions& options) {
-  if (scenario.run.workers > kMaxSplitWorkers) {
+Result<sim::SimResult> run_lockstep(const sim::Scenario& scenario, const LockstepOptions& lockstep,
+                                    const sim::SimOptions& options) {
+  if (scenario.run.workers > kMaxLockstepWorkers) {
     return fail(Code::InvalidArgument,
-                cat("split is simulated with at most ", kMaxSplitWorkers, " workers"),
-                "give a smaller cluster, or leave split out");
+                cat("lockstep is simulated with at most ", kMaxLockstepWorkers, " workers"),
+                "give a smaller cluster, or leave lockstep out");
   }
   const std::uint32_t batches = options.source != nullptr ? scenario.run.workers : 1;
   if (batches * scenario.run.batch_size > protocol::kMaxUnits) {
     return fail(Code::InvalidArgument,
-                cat("a step of split has at most ", protocol::kMaxUnits,
+                cat("a step of lockstep has at most ", protocol::kMaxUnits,
                     " samples of all workers together"),
-                "lower train.batch_size, or leave split out");
+                "lower train.batch_size, or leave lockstep out");
   }
   sim::Quadratic quadratic(Model::kWeights);
   core::GradientSource& source = options.source != nullptr ? *options.source : quadratic;
@@ -278,11 +279,11 @@ Result<sim::SimResult> run_split(const sim::Scenario& scenario, const SplitOptio
                                                core::ps::parts_in(source.tensors(), 0, floats));
   if (!optimizer) return fail(optimizer.error());
   sim::lockstep::Workload workload = workload_of(scenario, batches, floats);
-  workload.run.merges = split.merges;
-  workload.run.merge_steps = split.merge_steps;
-  if (split.merges && !split.merge_steps) workload.run.compression = Compression::Sparse;
-  workload.run.forces_sharing = split.forces_sharing;
-  workload.run.takes_over = split.takes_over;
+  workload.run.merges = lockstep.merges;
+  workload.run.merge_steps = lockstep.merge_steps;
+  if (lockstep.merges && !lockstep.merge_steps) workload.run.compression = Compression::Sparse;
+  workload.run.forces_sharing = lockstep.forces_sharing;
+  workload.run.takes_over = lockstep.takes_over;
   SourceLearner learner(workload, source, std::move(*optimizer), options);
   const sim::SimOptions watched{.tap = std::bind_front(&SourceLearner::see, &learner),
                                 .progress = options.progress};
