@@ -400,7 +400,7 @@ Result<store::RunSpec> resumed_spec(const ConfigArgs& args) {
   spec->run.resume = run->path.string();
   for (const store::RunFolder& host : *folders) {
     const auto progress = store::newest_progress(host.checkpoints());
-    if (!progress && progress.error().code == Code::Refused) return fail(progress.error());
+    if (!progress && store::forbids_fallback(progress.error())) return fail(progress.error());
     if (!progress && progress.error().code == Code::NotFound) continue;
     if (const std::pair rank(progress.has_value(), progress.value_or(0)); !best || rank > *best) {
       best = rank;

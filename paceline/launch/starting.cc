@@ -131,8 +131,12 @@ Result<Hosting> plan_next_run(RunArgs args, const JobScheduler& scheduler, const
   if (!run && run.error().code != Code::NotFound) return fail(run.error());
   args.resume = run.value_or("");
   const auto give_up = [&](Error error) {
-    if (error.code != Code::Refused)
-      error.fix = cat("to start the job from scratch, delete ", job.path().string());
+    const std::string restart = cat("start the job from scratch, delete ", job.path().string());
+    if (error.code == Code::InvalidArgument && !error.fix.empty()) {
+      error.fix += cat(". To ", restart);
+    } else if (error.code != Code::Refused) {
+      error.fix = cat("to ", restart);
+    }
     return fail(std::move(error));
   };
   if (!args.resume.empty()) {

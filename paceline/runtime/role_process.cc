@@ -66,7 +66,7 @@ Result<std::shared_ptr<const core::Checkpoint>> find_checkpoint(RunProcess& proc
   if (rolls_back && start.term > 0 && config.cluster.trust == store::Trust::All)
     folders = CheckpointPlaces{folder, process.job().sockets}.folders();
   auto found = store::read_newest_checkpoint(folders, on_damage);
-  if (!found && found.error().code == Code::Refused) {
+  if (!found && store::forbids_fallback(found.error())) {
     // Other machines have the weights, and a copy of the checkpoint.
     if (!start.has_trained || start.machines.size() < 2) return found;
     process.log(core::Level::Warning, to_string(found.error()));

@@ -63,6 +63,7 @@ constexpr std::string_view kAdopted = "from-";
 
 constexpr const char* kManifestKey = "manifest";  // in the metadata of write_weights()
 constexpr const char* kChecksumKey = "sha256";
+constexpr const char* kFormatKey = "format";  // in both kinds of manifest
 
 // ---- the types of saved values ----
 
@@ -338,6 +339,19 @@ bool is_sound(const core::Checkpoint& checkpoint) {
          checkpoint.policy_state.behind >= 0;
 }
 
+Status check_format(const json& manifest, const fs::path& file) {
+  const auto format = manifest.find(kFormatKey);
+  const bool has_number = format != manifest.end() && format->is_number_unsigned();
+  if (has_number && *format == kCheckpointFormat) return {};
+  return fail(Code::InvalidArgument,
+              cat("this checkpoint has ",
+                  has_number ? cat("format ", format->get<std::uint64_t>()) : "no format number",
+                  ", but this version of Paceline reads only format ", kCheckpointFormat),
+              "use the version of Paceline that wrote it, or start a new run. A script can load "
+              "the weights with safetensors",
+              file.string());
+}
+
 // A Manifest holds the file NAME.json.
 struct Manifest {
   core::Checkpoint checkpoint;  // Without the tensors' values.
@@ -358,6 +372,7 @@ Result<Manifest> read_manifest(const fs::path& path) {
     const std::string sum = all.at("sha256");
     all.erase("sha256");
     if (sha256_hex(all.dump()) != sum) return damaged;
+    if (const Status known = check_format(all, path); !known) return fail(known.error());
     Manifest manifest{all.at("run")};
     for (const std::string_view part : {kModel, kState}) {
       const json& file = all.at("files").at(part);
@@ -451,7 +466,7 @@ double number_or_nan(const json& value) {
 }
 
 std::string manifest_of_weights(const core::Checkpoint& model) {
-  json manifest = {{"run", model}};
+  json manifest = {{kFormatKey, kCheckpointFormat}, {"run", model}};
   if (const auto& scores = model.evaluation) {
     manifest["evaluation"] = {{"accuracy", scores->accuracy ? json(*scores->accuracy) : json()},
                               {"loss", scores->loss ? json(*scores->loss) : json()},
@@ -460,14 +475,12 @@ std::string manifest_of_weights(const core::Checkpoint& model) {
   return manifest.dump(-1, ' ', false, json::error_handler_t::replace);
 }
 
-// Returns the model without its values, or nothing if the text is invalid.
-std::optional<core::Checkpoint> parse_manifest_of_weights(const std::string& text) {
-  const auto manifest = parse_json<json>(text, kLocalJson);
-  if (!manifest) return std::nullopt;
+// Returns the model without its values, or nothing if the manifest is invalid.
+std::optional<core::Checkpoint> parse_manifest_of_weights(const json& manifest) {
   try {
-    core::Checkpoint model = manifest->at("run");
-    if (!manifest->contains("evaluation")) return model;
-    const json& saved = manifest->at("evaluation");
+    core::Checkpoint model = manifest.at("run");
+    if (!manifest.contains("evaluation")) return model;
+    const json& saved = manifest.at("evaluation");
     core::EvaluationStats scores{.version = model.version, .samples = model.samples};
     if (!saved.at("accuracy").is_null()) scores.accuracy = saved.at("accuracy").get<double>();
     if (!saved.at("loss").is_null()) scores.loss = saved.at("loss").get<double>();
@@ -552,19 +565,20 @@ Result<std::set<std::string>> list_models(const fs::path& folder) {
 
 struct Listed {
   std::string name;
-  std::optional<Version> version;  // Empty if the checkpoint is damaged or unfinished.
+  std::optional<Version> version;  // Empty if `problem` keeps the checkpoint from being read.
   core::SavedProgress progress;
   bool is_finished = true;
   Error problem;
   fs::path folder;
 
+  bool has_other_format() const { return !version && problem.code == Code::InvalidArgument; }
   auto rank() const { return std::tuple(!version, progress.weights, progress.optimizer, version); }
   Result<core::Checkpoint> read() const {
     return version ? read_checkpoint(folder / cat(name, kRun)) : fail(problem);
   }
 };
-// Lists the damaged checkpoints first, and then the others by falling progress. Versions do not
-// order them, because a folder may hold checkpoints of a dropped run.
+// Lists the checkpoints with a problem first, and then the others by falling progress. Versions do
+// not order them, because a folder may hold checkpoints of a dropped run.
 Result<std::vector<Listed>> list_checkpoints(const fs::path& folder) {
   const auto names = list_models(folder);
   if (!names) return fail(names.error());
@@ -574,6 +588,8 @@ Result<std::vector<Listed>> list_checkpoints(const fs::path& folder) {
     if (const auto manifest = read_manifest(folder / cat(name, kRun))) {
       listed.version = manifest->checkpoint.version;
       listed.progress = manifest->checkpoint.saved_progress();
+    } else if (manifest.error().code == Code::InvalidArgument) {  // another format
+      listed.problem = manifest.error();
     } else if (!is_own_name(name)) {
       continue;
     } else if (manifest.error().code == Code::NotFound) {
@@ -590,6 +606,16 @@ Result<std::vector<Listed>> list_checkpoints(const fs::path& folder) {
   std::ranges::sort(all, std::greater(), [](const Listed& each) {
     return std::pair(each.rank(), std::string_view(each.name));
   });
+  return all;
+}
+
+// The progress of a checkpoint in another format is unknown, so that one may be the newest. A
+// resume therefore refuses the whole folder.
+Result<std::vector<Listed>> list_checkpoints_to_resume(const fs::path& folder) {
+  auto all = list_checkpoints(folder);
+  if (!all) return all;
+  const auto other = std::ranges::find_if(*all, &Listed::has_other_format);
+  if (other != all->end()) return fail(other->problem);
   return all;
 }
 
@@ -618,6 +644,10 @@ void take_newest_optimizers(core::Checkpoint& model, std::vector<Listed> others,
 
 }  // namespace
 
+bool forbids_fallback(const Error& error) {
+  return error.code == Code::Refused || error.code == Code::InvalidArgument;
+}
+
 Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save,
                                   std::string_view unit,
                                   std::map<std::string, std::string> metadata) {
@@ -635,7 +665,9 @@ Result<fs::path> write_checkpoint(const fs::path& folder, const core::Save& save
   const auto state =
       write_entries(folder / cat(name, kState), std::move(entries->state), checkpoint, {});
   if (!state) return fail(state.error());
-  json all = {{"run", checkpoint}, {"files", {{kModel, *model}, {kState, *state}}}};
+  json all = {{kFormatKey, kCheckpointFormat},
+              {"run", checkpoint},
+              {"files", {{kModel, *model}, {kState, *state}}}};
   // The checksum must cover the text as it is read again, and invalid UTF-8 changes on the way.
   auto reread =
       parse_json<json>(all.dump(-1, ' ', false, json::error_handler_t::replace), kLocalJson);
@@ -653,7 +685,7 @@ Result<std::shared_ptr<const core::Checkpoint>> read_newest_checkpoint(
     std::span<const fs::path> folders, const std::function<void(const Error&)>& on_damage) {
   Error problem{Code::NotFound, "the run has no checkpoint", "it ended before the first one",
                 folders.front().string()};
-  auto all = list_checkpoints(folders.front());
+  auto all = list_checkpoints_to_resume(folders.front());
   if (!all) return fail(all.error());
   for (Listed& other : list_whole_checkpoints(folders.subspan(1))) all->push_back(std::move(other));
   std::ranges::stable_sort(*all, std::greater(), &Listed::rank);
@@ -678,7 +710,7 @@ std::string newest_checkpoint(const fs::path& folder) {
 }
 
 Result<std::uint64_t> newest_progress(const fs::path& folder) {
-  const auto all = list_checkpoints(folder);
+  const auto all = list_checkpoints_to_resume(folder);
   if (!all) return fail(all.error());
   Error problem{Code::NotFound, "the run has no checkpoint"};
   for (const Listed& each : *all) {
@@ -740,7 +772,7 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
   constexpr std::size_t kMax = 2;  // The second one serves if the first is damaged.
   std::size_t adopted = 0;
   std::set<std::string> names;
-  const auto all = list_checkpoints(from);
+  const auto all = list_checkpoints_to_resume(from);
   if (!all) return fail(all.error());
   for (const Listed& each : *all) {
     if (adopted == kMax) break;
@@ -816,7 +848,10 @@ Result<std::shared_ptr<const core::Checkpoint>> read_weights(const fs::path& fil
   const auto damaged =
       fail(Code::Corruption, "this file has changed since it was written", {}, file.string());
   const std::string& manifest = saved->metadata[kManifestKey];
-  std::optional<core::Checkpoint> model = parse_manifest_of_weights(manifest);
+  const auto parsed = parse_json<json>(manifest, kLocalJson);
+  if (!parsed) return damaged;
+  if (const Status known = check_format(*parsed, file); !known) return fail(known.error());
+  std::optional<core::Checkpoint> model = parse_manifest_of_weights(*parsed);
   if (!model || model->dataset_size == 0) return damaged;
   const auto is_there = [&](const Tensor& tensor) { return find_entry(*saved, tensor) != nullptr; };
   if (!std::ranges::all_of(model->tensors, is_there)) return damaged;
@@ -845,7 +880,7 @@ Result<std::shared_ptr<const core::Checkpoint>> read_best_model(
     const auto model = read_weights(host.best_model());
     if (!model) {
       const Error& error = model.error();
-      if (error.code == Code::Refused && host.path == run.path) return model;
+      if (forbids_fallback(error) && host.path == run.path) return model;
       if (error.code != Code::NotFound) on_damage(error);
       continue;
     }

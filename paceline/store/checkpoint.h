@@ -25,15 +25,26 @@
 //   NAME.safetensors         the model, with its own names, shapes and types. PyTorch reads it:
 //                            module.load_state_dict(safetensors.torch.load_file(path))
 //   NAME.state.safetensors   what else training needs: the optimizer's values
-//   NAME.json                where the run stands, and the sizes and checksums of the other two
+//   NAME.json                the format number, where the run stands, and the sizes and checksums
+//                            of the other two
 //
 // The last one is written last, and each is written under another name first. So a checkpoint is
 // there whole or not at all. NAME is update-VERSION while training, at the end `final` if the run
 // is complete, else `last`. Files with other names are the user's, and stay.
 //
-// A file or a folder that cannot be read gives Code::Refused. It never counts as missing or
-// damaged.
+// A file or a folder that cannot be read gives Code::Refused. A checkpoint of another format gives
+// Code::InvalidArgument. Neither counts as missing or damaged.
 namespace paceline::store {
+
+// Raise this number when the layout or the meaning of a checkpoint changes. It also covers the
+// script's state, which python/paceline/_state/ writes. Hosts send checkpoints to each other, so
+// raise kProtocolVersion too. Every format must keep the manifest's keys `format` and `sha256`, so
+// that other versions can tell it from damage.
+inline constexpr std::uint64_t kCheckpointFormat = 1;
+
+// Returns true if the error is about a checkpoint that may be whole. The caller must then stop,
+// because an older checkpoint or a new start would lose its training.
+bool forbids_fallback(const Error& error);
 
 // Suffixes of a checkpoint's files, in the order in which they are written.
 inline constexpr std::array<const char*, 3> kCheckpointParts = {".safetensors",
@@ -96,8 +107,8 @@ Result<std::filesystem::path> adopt_cached_model(const std::filesystem::path& ca
                                                  const std::filesystem::path& to,
                                                  std::string_view unit);
 
-// Keeps the newest `keep` checkpoints and the one called `name`. It also removes unfinished files,
-// so nobody may be writing.
+// Keeps the newest `keep` checkpoints, the one called `name`, and those of another format. It also
+// removes unfinished files, so nobody may be writing.
 void remove_old_checkpoints(const std::filesystem::path& folder, std::size_t keep,
                             const std::string& name);
 

@@ -8,10 +8,12 @@
 #include <fcntl.h>
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
+#include <nlohmann/json.hpp>
 #include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 
 namespace paceline::store {
@@ -197,6 +199,63 @@ TEST_F(CheckpointTest, ADamagedOneIsNamedAndTheOneBeforeIsUsed) {
   EXPECT_EQ(newest().error().code, Code::Corruption);
   std::filesystem::remove_all(folder_);
   EXPECT_EQ(newest().error().code, Code::NotFound);
+}
+
+// Rewrites a manifest as another version of Paceline would have written it.
+void set_format(const std::filesystem::path& file, std::optional<std::uint64_t> format) {
+  auto manifest = nlohmann::json::parse(read_file(file).value());
+  manifest.erase("sha256");
+  manifest.erase("format");
+  if (format) manifest["format"] = *format;
+  manifest["sha256"] = sha256_hex(manifest.dump());
+  ASSERT_TRUE(write_file(file, manifest.dump()));
+}
+
+TEST_F(CheckpointTest, AnotherFormatIsRefusedAndNeitherSkippedNorRemoved) {
+  const std::filesystem::path manifest = folder_ / "update-000000002.json";
+  const std::filesystem::path next_run = folder_ / "next";
+  std::filesystem::create_directory(next_run);
+  const std::pair<std::optional<std::uint64_t>, std::string> formats[] = {
+      {kCheckpointFormat + 1, cat("has format ", kCheckpointFormat + 1)},
+      {std::nullopt, "has no format number"}};
+  for (const auto& [format, words] : formats) {
+    write(1);
+    write(2);
+    set_format(manifest, format);
+    const auto found = newest();
+    ASSERT_FALSE(found) << words;
+    EXPECT_TRUE(forbids_fallback(found.error()));
+    EXPECT_EQ(found.error().where, manifest);
+    EXPECT_THAT(found.error().what, HasSubstr(words));
+    EXPECT_THAT(found.error().what, HasSubstr(cat("only format ", kCheckpointFormat)));
+    EXPECT_THAT(damages_, IsEmpty());
+    EXPECT_FALSE(newest_progress(folder_));
+    EXPECT_FALSE(verify_checkpoint(folder_, "update-000000002"));
+    EXPECT_FALSE(adopt_checkpoints(folder_, next_run));
+    EXPECT_TRUE(std::filesystem::is_empty(next_run));
+
+    write(3);
+    remove_old_checkpoints(folder_, 1, {});
+    EXPECT_FALSE(std::filesystem::exists(folder_ / "update-000000001.json"));
+    for (const char* const part : kCheckpointParts)
+      EXPECT_TRUE(std::filesystem::exists(folder_ / cat("update-000000002", part))) << part;
+  }
+}
+
+TEST_F(CheckpointTest, ABestModelOfAnotherFormatIsNotReplacedByACheckpoint) {
+  const RunFolder run{folder_ / "run"};
+  ASSERT_TRUE(make_sub_folders(run));
+  ASSERT_TRUE(write_checkpoint(run.checkpoints(), save_of(9, When::Complete), "samples"));
+  ASSERT_TRUE(write_weights(run.best_model(), save_of(3).checkpoint, "samples"));
+  std::string bytes = read_file(run.best_model()).value();
+  const std::string key = R"(\"format\":)";
+  ASSERT_THAT(bytes, HasSubstr(key));
+  ++bytes[bytes.find(key) + key.size()];
+  ASSERT_TRUE(write_file(run.best_model(), bytes));
+  const auto model = read_trained_model(run, [](const Error&) {});
+  ASSERT_FALSE(model);
+  EXPECT_EQ(model.error().where, run.best_model());
+  EXPECT_THAT(model.error().what, HasSubstr("reads only format"));
 }
 
 // The kernel kills whoever writes beyond a limit, at exactly that byte.

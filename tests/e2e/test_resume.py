@@ -1,5 +1,6 @@
 """Runs that go on from a checkpoint, after a stop or a crash."""
 
+import hashlib
 import json
 import random
 import signal
@@ -136,3 +137,30 @@ def test_a_script_under_a_policy_goes_on_in_its_epoch(tmp_path):
     )
     for epoch in (4, 5):
         assert sorted(i for e, *indices in lines if e == epoch for i in indices) == list(range(640))
+
+
+ONE_STEP = """
+import paceline, torch
+
+model = torch.nn.Linear(1, 1)
+model, optimizer = paceline.prepare(model, torch.optim.SGD(model.parameters(), 0.1))
+model(torch.ones(1)).backward()
+optimizer.step()
+"""
+
+
+@pytest.mark.parametrize("engine", [[], ["--sync", "bsp"]], ids=["lockstep", "policy"])
+def test_a_checkpoint_without_a_format_number_is_refused_before_a_run_begins(tmp_path, engine):
+    (tmp_path / "train.py").write_text(ONE_STEP)
+    first = run_script("train.py", options=["-np", 1, *engine], cwd=tmp_path)
+    assert first.returncode == 0, first.stderr
+    path = tmp_path / "runs/latest/checkpoints/final.json"
+    manifest = {key: value for key, value in json.loads(path.read_text()).items() if key not in ("format", "sha256")}
+    manifest["sha256"] = hashlib.sha256(json.dumps(manifest, separators=(",", ":")).encode()).hexdigest()
+    path.write_text(json.dumps(manifest))
+    files = set(tmp_path.glob("runs/**/*"))
+
+    resumed = run_script("train.py", options=["--resume", "latest"], cwd=tmp_path)
+    assert resumed.returncode == 2, resumed.stderr
+    assert "final.json" in resumed.stderr and "has no format number" in resumed.stderr
+    assert set(tmp_path.glob("runs/**/*")) == files

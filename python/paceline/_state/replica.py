@@ -215,7 +215,10 @@ class Replica:
     def snapshot(
         self, run_step: int, create: Callable[[int], state.File] = state.in_memory, is_brief: bool = False
     ) -> state.File:
-        """Returns the state beside the weights, which have the run's steps before `run_step`."""
+        """Returns the state beside the weights, which have the run's steps before `run_step`.
+
+        Checkpoints hold this state, so a change of its contents needs a new `kCheckpointFormat`.
+        """
         self.skip_to(self.progress.run_start + run_step)
         optimizers = [optimizer.state_dict() for optimizer in self.optimizers]
         own = {
