@@ -69,7 +69,7 @@ nav:
       - explanation/local-steps.md
       - explanation/stragglers.md
       - explanation/audits.md
-      - explanation/time-budget.md
+      - explanation/planner.md
       - explanation/memory.md
       - troubleshooting.md
   - Parameter server:

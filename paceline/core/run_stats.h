@@ -249,15 +249,13 @@ struct AuditStats {
 
 // The times from which the run computes its speed-up, in seconds.
 struct RunTimes {
-  double run = 0;      // From the main script's request for its first batch until its loop returns.
-  double joining = 0;  // The part of `run` before the first step.
+  double run = 0;  // From the main script's request for its first batch until the last step.
   std::uint64_t steps = 0;  // Steps that the other fields cover, without those of a checkpoint.
   double alone = 0;         // Time of the fastest worker alone.
   double ideal = 0;         // `alone`, divided among the workers by their speeds.
   // Estimates of why `run` exceeds `ideal`. The rest is waiting.
-  double start = 0;
+  double start = 0;  // The part of `run` before the first step.
   double exchange = 0;
-  double script = 0;  // The script's own work that does not divide.
   bool operator==(const RunTimes&) const = default;
 };
 
@@ -265,7 +263,7 @@ struct RunTimes {
 struct LockstepStats {
   protocol::Mode mode = protocol::Mode::Alone;
   std::string reason = {};  // One sentence on what the run has chosen, and why.
-  // Speed-up over the fastest worker alone, or null without a timed whole step. It is an upper
+  // Estimated speed-up over the fastest worker alone, or null before any step. It is an upper
   // bound for the speed-up of learning if there are `differences`.
   std::optional<double> speedup = {};
   std::uint64_t units = 0;           // Positions in a batch.

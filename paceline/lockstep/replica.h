@@ -23,7 +23,9 @@ std::uint64_t count_of(std::span<const protocol::Range> set);
 Ranges gaps(std::span<const protocol::Range> set, std::uint64_t end);
 
 constexpr bool merges(protocol::Mode mode) { return mode == protocol::Mode::Local; }
-constexpr bool exchanges_gradients(protocol::Mode mode) { return mode == protocol::Mode::Exact; }
+constexpr bool exchanges_gradients(protocol::Mode mode) {
+  return mode == protocol::Mode::Synchronous;
+}
 
 // Returns the id of a replica after `means` exchanges of this round. Workers that begin a round
 // with equal replicas, and apply the same means, stay equal. So they derive the id without hashing.

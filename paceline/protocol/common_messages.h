@@ -150,7 +150,7 @@ struct Failed {
   std::string why;
   bool operator==(const Failed&) const = default;
 };
-// A worker tells the coordinator that it leaves on purpose. With split batches the coordinator also
+// A worker tells the coordinator that it leaves on purpose. In lockstep the coordinator also
 // sends this, to let one worker go while the run goes on.
 struct Goodbye {
   bool has_pushed = false;  // Every server holds the worker's last push, which still counts.

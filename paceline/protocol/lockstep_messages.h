@@ -104,9 +104,9 @@ struct Probe {
 
 // How the workers of a round train together.
 enum class Mode : std::uint8_t {
-  Alone,  // One worker trains whole batches, and nothing is sent.
-  Exact,  // The workers add their gradients after each backward pass.
-  Local,  // Each worker makes every step on its part. A merge follows each round.
+  Alone,        // One worker trains whole batches, and nothing is sent.
+  Synchronous,  // The workers add their gradients after each backward pass.
+  Local,        // Each worker makes every step on its part. A merge follows each round.
 };
 
 // A worker computes these positions in that step.
@@ -517,7 +517,8 @@ struct Report {
   std::uint64_t until = 0;  // Step before which the loop ends.
   bool has_ended = false;   // The script makes no more steps, but can still give its replica.
   bool is_sound = true;     // The script has neither failed nor changed its model since.
-  // Positions and duration of a usual step of the finished round, without waiting.
+  // Positions and duration of a usual step of the finished round, without waiting. Both are 0 if
+  // the round had only a step that may be short.
   std::uint64_t units = 0;
   std::uint64_t step_nanoseconds = 0;
   std::uint64_t exchange_nanoseconds = 0;  // From its last bucket to the Commit.
@@ -526,19 +527,6 @@ struct Report {
   // Norm of a gradient beyond Assign::limit, for which the worker has abandoned its rounds.
   std::optional<double> refused_norm = {};
   std::uint64_t round_nanoseconds = 0;  // Duration of all steps of the round, without waiting.
-  // The worker's stopwatch (lockstep/worker/stopwatch.h). Totals cover the script's phase.
-  struct ScriptTimes {
-    std::uint64_t whole_steps = 0;          // Number of timed whole steps.
-    std::uint64_t whole_nanoseconds = 0;    // Median of the newest ones.
-    std::uint64_t warm_up_nanoseconds = 0;  // Excess of the first step, if that was whole.
-    std::uint64_t side_nanoseconds = 0;     // Total of other work, such as validation.
-    std::uint64_t fixed_nanoseconds = 0;    // Total excess of parts over their share of a step.
-    std::uint64_t own_nanoseconds = 0;      // Total of its committed parts and its other work.
-    // Time since the script has first asked for a batch, and since it has last waited for one.
-    std::uint64_t since_first_nanoseconds = 0;
-    std::uint64_t since_last_nanoseconds = 0;
-    bool operator==(const ScriptTimes&) const = default;
-  } alone = {};
   // Time in which the script has copied and encoded for the round. It is not part of a step.
   std::uint64_t overhead_nanoseconds = 0;
   std::uint64_t base = 0;       // Id of the worker's base for merges, or 0.

@@ -72,7 +72,7 @@ constexpr ExportedField kRunTotals[] = {
     {"repeated_steps", "repeated_steps_total", "Steps that the run has aborted and repeated."},
     {"total_steps", "planned_steps", "Number of optimizer steps after which the run ends."},
     {"progress", "progress_ratio", "Completed fraction of the run."},
-    {"speedup", "speedup_ratio", "Speed-up over the fastest machine alone."},
+    {"speedup", "speedup_ratio", "Estimated speed-up over the fastest machine alone."},
 };
 constexpr ExportedField kRunGauges[] = {
     {"samples_per_second", "samples_per_second", "Recent throughput of the run."},

@@ -108,7 +108,7 @@ std::string speed_words(const Json& status) {
 std::string speedup_words(const Json& status) {
   const auto speedup = number(status, "speedup");
   if (!speedup || list(status, "workers").size() < 2) return {};
-  return cat("speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2), "x");
+  return cat("est. speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2), "x");
 }
 
 // The partitions with the fewest copies come first.

@@ -14,8 +14,8 @@
 // missing, and no control character of it reaches the text.
 namespace paceline::report {
 
-// Returns a line such as "step 420/1000  loss 0.3120  682 samples/s  speed-up 1.38x  ETA 2m". It
-// omits what is unknown, so it is empty before the first step.
+// Returns a line such as "step 420/1000  loss 0.3120  682 samples/s  est. speed-up 1.38x  ETA 2m".
+// It omits what is unknown, so it is empty before the first step.
 std::string progress_line(const Json& status);
 
 // Returns what `paceline status` prints.

@@ -41,12 +41,12 @@ TEST(StatusTextTest, ShowsEachMachine) {
   status["alerts"] = Json::array({active_alert("lost", 3, "worker 3 is lost", "")});
   EXPECT_THAT(status_block(status, "http://localhost:1/", kPlainWindow),
               ElementsAre("paceline training  ########----------  42%  step 420/1000  ETA 2m",
-                          "  loss 0.3120  speed-up 1.38x  682 samples/s  mode synchronous",
+                          "  loss 0.3120  est. speed-up 1.38x  682 samples/s  mode synchronous",
                           "  gpubox (3)  ########--  75% of samples  512/s  waiting 10%",
                           "  laptop      ###-------  25% of samples  away", "! worker 3 is lost",
                           "  http://localhost:1/"));
   EXPECT_EQ(progress_line(status),
-            "step 420/1000  loss 0.3120  682 samples/s  speed-up 1.38x  ETA 2m  "
+            "step 420/1000  loss 0.3120  682 samples/s  est. speed-up 1.38x  ETA 2m  "
             "shares gpubox 75%, laptop 25% (away)");
 }
 

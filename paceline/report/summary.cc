@@ -357,8 +357,7 @@ Json time_json(const core::RunTimes& times) {
   };
   add("start", times.start, "start-up");
   add("exchange", times.exchange, "communication");
-  add("script", times.script, "serial script work");
-  add("waiting", left, "idle time and overhead");
+  add("waiting", left, "idle time and serial work");
   const double possible = times.alone / times.ideal;
   const std::string line = cat("ideal speed-up ", fixed(possible, 2), "x; lost to ", join(causes));
   const bool is_poor = possible > 1.005 && times.ideal < kGoodShare * times.run;
@@ -466,7 +465,7 @@ std::string speedup_text(const Json& training) {
   const std::optional<double> speedup = number(training, "speedup");
   if (!speedup) return {};
   return cat(learns_as_alone(training) ? "" : "at most ", fixed(*speedup, 2),
-             "x (vs. the fastest machine alone)");
+             "x (estimated, vs. the fastest machine alone)");
 }
 
 double transferred_bytes(const Json& training) {

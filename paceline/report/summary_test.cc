@@ -216,14 +216,14 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   stats.workers = {{.timing = {.step_seconds = 1.6, .side_seconds = 4, .run_seconds = 15}},
                    {.timing = {.step_seconds = 0.8}}};
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
-            "at most 1.20x (vs. the fastest machine alone)");
+            "at most 1.20x (estimated, vs. the fastest machine alone)");
   stats.workers[0].timing.side_seconds = 14;
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
-            "at most 1.50x (vs. the fastest machine alone)")
+            "at most 1.50x (estimated, vs. the fastest machine alone)")
       << "speeds of 1 and 1/2 allow no more";
 
   stats.lockstep = {
-      .mode = protocol::Mode::Exact, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};
+      .mode = protocol::Mode::Synchronous, .speedup = 1.5, .units = 8, .samples = 8, .backlog = 3};
   stats.workers = {{.share = 6, .applied = {.samples = 70}},
                    {.share = 2, .applied = {.samples = 30}},
                    {.state = core::WorkerStats::State::Idle}};
@@ -297,12 +297,13 @@ TEST(SummaryTest, EndsWithLabelledLinesAndRepeatsNoAdvice) {
   stats.samples.applied = 8;
   EXPECT_EQ(training_json(demo(), stats)["exact"], false);
   EXPECT_EQ(training_json(demo(), stats)["unchecked"][1]["kind"], "slicing");
-  EXPECT_THAT(outcome_lines(demo(), stats, "m"),
-              testing::ElementsAre("steps:    8 in 0.0s, 2 workers",
-                                   "speed-up: at most 1.50x (vs. the fastest machine alone)",
-                                   "shares:   75% 25%", "verdict:  different from one machine",
-                                   "reason:   it differs", "doubt:    it may count. Do that",
-                                   "doubt:    why", "model:    m"));
+  EXPECT_THAT(
+      outcome_lines(demo(), stats, "m"),
+      testing::ElementsAre("steps:    8 in 0.0s, 2 workers",
+                           "speed-up: at most 1.50x (estimated, vs. the fastest machine alone)",
+                           "shares:   75% 25%", "verdict:  different from one machine",
+                           "reason:   it differs", "doubt:    it may count. Do that",
+                           "doubt:    why", "model:    m"));
   stats.workers[0].applied.samples = 300;
   EXPECT_EQ(outcome_lines(demo(), stats, "m", {{"batches_per_step", 2}}).front(),
             "steps:    4 in 0.0s, 1 of 2 workers");

@@ -33,6 +33,8 @@ _BATCH, _WORDS, _WIDTH = 16, 64, 256
 _LONG_STEPS, _LARGE_BATCH = 300, 128
 _FAULT_STEP, _STALL_SECONDS = 7, 3
 _SAMPLE_SECONDS = 0.03  # Sleep in the cases with a fault, so that the second worker returns before the end.
+# Emulated time of a step under Paceline. The small jobs are so fast that the planner would leave a worker idle.
+_STEP_FLOOR_MS = "400"
 _RESTART_SECONDS = 5  # Longest wait in each step for a worker that has run out of memory.
 _DEADLINE = 900  # Seconds for one training, with its compilation.
 _SCRIPT = "import sys\nimport paceline._trial\n\npaceline._trial.train(*sys.argv[1:])\n"
@@ -98,7 +100,7 @@ def train(name: str, way: str, gpu: str = "0") -> None:
     if way == "Paceline" and name == DEFAULTS.name:
         paceline.prepare(model, optimizer, loader)
     elif way == "Paceline":
-        paceline.prepare(model, optimizer, loader, scaler, split_batches=True, depends_on_iteration_count=False)
+        paceline.prepare(model, optimizer, loader, scaler, depends_on_iteration_count=False)
     is_second = paceline.rank() > 0 if way == "Paceline" else (way, gpu) == ("DDP", "1")
     small_gpu = _SmallGpu(place, is_second) if (name, way) == (OUT_OF_MEMORY.name, "Paceline") else None
     half = 1 if is_second else 0  # Under DDP, each rank trains one half of each batch.
@@ -261,7 +263,7 @@ def _ways(case: Case, program: str, with_ddp: bool) -> dict[str, list[list[str]]
         options = [] if count > 1 else ["-np", "2"]
     else:
         ways = {"one worker": [[sys.executable, *script, "alone"]]}
-        options = ["-np", "2", "--dashboard", "off", "--exchange", case.exchange, "--set", "sync.force_sharing=true"]
+        options = ["-np", "2", "--dashboard", "off", "--exchange", case.exchange, "--step-floor-ms", _STEP_FLOOR_MS]
     if with_ddp and case != OUT_OF_MEMORY:
         ways["DDP"] = [[sys.executable, *script, "DDP", rank] for rank in "01"]
     return ways | {"Paceline": [[program, "run", *options, *script, "Paceline"]]}
@@ -279,6 +281,7 @@ def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool,
         "an audit has failed": summary["audits"]["failed"],
         "a process has failed": len(summary["failures"]) > expected_failures,
         "a worker has not trained": not may_choose and len(trained_workers) < 2,
+        "the workers have stopped sharing": not may_choose and summary["mode"] != "synchronous",
         "the run has seen no out-of-memory error": case == OUT_OF_MEMORY and not was_full,
         "the worker has not come back": was_full and not result["has_recovered"],
         "no all-reduce has worked": case.exchange == "collective" and not summary["collective_exchanges"],

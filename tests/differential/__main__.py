@@ -24,9 +24,6 @@ def parse_arguments():
     )
     parser.add_argument("--print", action="store_true", help="print the scripts, and run nothing")
     parser.add_argument("--cold", action="store_true", help="start each script in a new Python, and not in a fork")
-    parser.add_argument(
-        "--force-sharing", action="store_true", help="share each step as CI does, and do not ask the planner"
-    )
     parser.add_argument("--jobs", type=int, default=2, help="cases that run at once (default: 2)")
     parser.add_argument(
         "--step-seconds", type=float, default=0.4, help="imitated time of a step; a busy machine needs more than 0.4"
@@ -46,7 +43,7 @@ def passes(case, arguments, warm):
     shutil.rmtree(folder, ignore_errors=True)
     variables = {} if arguments.cold else warm
     alone = runner.run_alone(case, folder / "alone", variables)
-    shared = runner.run_shared(case, folder / "shared", variables, arguments.step_seconds, arguments.force_sharing)
+    shared = runner.run_shared(case, folder / "shared", variables, arguments.step_seconds)
     problems = oracle.errors(case, alone, shared) or oracle.shortfalls(case, shared)
     lines = [f"{'FAILED' if problems else 'passed'} {case}"]
     if shared.summary:

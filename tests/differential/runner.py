@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 
-from conftest import BUILD, DEADLINE, FORCE_SHARING, PACELINE, QUICK_START
+from conftest import BUILD, DEADLINE, PACELINE, QUICK_START
 
 from differential.cases import SLOWNESS, STEP_SAMPLES
 
@@ -70,11 +70,10 @@ def run_alone(case, folder, variables):
     return Outcome.read(folder, [code])
 
 
-def run_shared(case, folder, variables, step_seconds, forces_sharing):
-    """A step sleeps for `step_seconds` on the fastest worker.
+def run_shared(case, folder, variables, step_seconds):
+    """A step sleeps for `step_seconds` on the fastest worker, so that the planner finds sharing worthwhile.
 
-    With default settings, that makes sharing pay. With `forces_sharing`, all workers share each step however long it
-    takes, and only a command with a stall may go on without a late worker.
+    On a busy machine any worker may be late. So only a command with a stall may go on without a late worker.
     """
     write_script(case.first_script(), folder)
     codes = []
@@ -82,8 +81,7 @@ def run_shared(case, folder, variables, step_seconds, forces_sharing):
         command = [PACELINE, "run", "-np", str(len(SLOWNESS[case.fleet]))]
         if case.loop == "torchrun":
             command.append("--torchrun-env")
-        if forces_sharing:
-            command += [*FORCE_SHARING, "--set", f"sync.take_over={json.dumps(fault.kind == 'stall')}"]
+        command += ["--set", f"sync.take_over={json.dumps(fault.kind == 'stall')}"]
         if codes:
             if not (folder / "fault-stop").exists():
                 break

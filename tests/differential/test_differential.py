@@ -11,7 +11,7 @@ from differential.policies import PolicyCase
 
 pytestmark = pytest.mark.full
 
-STEP_SECONDS = 0.1  # The fleets with a slow worker need a time, so that their shares differ.
+STEP_SECONDS = 0.5  # Emulated time of a step. It must outweigh the real work of three cases on two cores.
 EARLY_STOP = {"evaluation": "early_stop", "saving": "best"}
 OWN_STATE = {"sampler": "stream", "collation": "persistent_process", "average": "with_counter"}
 CASES = [
@@ -75,7 +75,7 @@ def problems_of(case, folder, variables):
         problems = policies.errors(case, alone, shared)
     else:
         alone = runner.run_alone(case, folder / "alone", variables)
-        shared = runner.run_shared(case, folder / "shared", variables, STEP_SECONDS, forces_sharing=True)
+        shared = runner.run_shared(case, folder / "shared", variables, STEP_SECONDS)
         problems = oracle.errors(case, alone, shared) or oracle.shortfalls(case, shared)
     return "\n".join([str(case), *problems, shared.output, case.script()]) if problems else ""
 

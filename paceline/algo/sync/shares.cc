@@ -11,7 +11,9 @@ namespace {
 
 constexpr std::size_t kStepsRemembered = 21;
 constexpr std::ptrdiff_t kStepsOfNewSpeed = 3;
-constexpr double kLongStep = 1;  // seconds. Two such steps are enough to judge a worker.
+constexpr double kJump = 1.5;  // Ratio between a step and its prediction that counts as a jump.
+constexpr double kMaxJumps = 0.075;  // Share of the steps with a jump, up to which shares follow.
+constexpr double kLongStep = 1;      // seconds. Two such steps are enough to judge a worker.
 
 double lower_median(std::vector<double> values) {
   std::ranges::sort(values);
@@ -102,7 +104,7 @@ void ResizeTimer::observe(std::uint64_t samples, std::uint64_t steps, double sec
 
 // Small changes of the shares keep what is measured. Otherwise each one would add to the noise.
 void StepTimer::change_size(std::uint64_t samples) {
-  if (size_ == trusted_size_ && size_ > 0 && are_close(size_, samples)) {
+  if (size_ == trusted_size_ && size_ > 0 && (are_close(size_, samples) || is_erratic())) {
     const StepTime time = *model();
     for (double& seconds : recent_) seconds *= time.of(samples) / time.of(size_);
     times_.erase(size_);
@@ -113,8 +115,16 @@ void StepTimer::change_size(std::uint64_t samples) {
   size_ = samples;
 }
 
+void StepTimer::count_jump(double slowdown) {
+  const bool is_far = std::max(slowdown, 1 / slowdown) > kJump;
+  const bool begins = !std::exchange(has_jumped_, is_far) && is_far;
+  jumps_ += ((begins ? 1 : 0) - jumps_) / (2 * kStepsRemembered);
+}
+
+bool StepTimer::is_erratic() const { return jumps_ > kMaxJumps; }
+
 bool StepTimer::has_new_speed() const {
-  if (std::ssize(recent_) < 2 * kStepsOfNewSpeed) return false;
+  if (std::ssize(recent_) < 2 * kStepsOfNewSpeed || is_erratic()) return false;
   const auto newest = recent_.end() - kStepsOfNewSpeed;
   const double usual = lower_median({recent_.begin(), newest});
   const double margin = 1.1 + 2 * noise_;
@@ -124,6 +134,7 @@ bool StepTimer::has_new_speed() const {
 
 void StepTimer::observe(std::uint64_t samples, double seconds) {
   if (samples == 0 || !(seconds > 0)) return;
+  if (const std::optional<StepTime> time = model()) count_jump(seconds / time->of(samples));
   if (samples != size_) change_size(samples);
   const bool was_full = recent_.size() == kStepsRemembered;
   if (was_full) recent_.erase(recent_.begin());
@@ -154,19 +165,31 @@ void StepTimer::observe(std::uint64_t samples, double seconds) {
   });
 }
 
+// A small size is often known only from the slow first steps, so the steepest slope counts.
+std::optional<double> StepTimer::steepest_slope() const {
+  if (times_.empty()) return std::nullopt;
+  const double time = times_.at(trusted_size_);
+  // Even the first step of a larger size counts. Otherwise the worker would seem too slow for that
+  // size, and would lose it again before it is trusted.
+  std::map<std::uint64_t, double> times = times_;
+  if (size_ > trusted_size_) times.try_emplace(size_, std::ranges::min(recent_));
+  std::optional<double> steepest;
+  for (const auto& [other, seconds] : times) {
+    if (are_close(other, trusted_size_)) continue;  // Close sizes would turn noise into a slope.
+    // A fixed part counts only as far as the noise cannot explain it.
+    const double then = seconds * (other > trusted_size_ ? 1 + noise_ : 1 / (1 + noise_));
+    const double distance = static_cast<double>(other) - static_cast<double>(trusted_size_);
+    steepest = std::max(steepest.value_or(0), (then - time) / distance);
+  }
+  return steepest;
+}
+
 std::optional<StepTime> StepTimer::model() const {
   if (times_.empty()) return std::nullopt;
   const auto size = static_cast<double>(trusted_size_);
   const double time = times_.at(trusted_size_);
-  // A small size is often known only from the slow first steps, so the steepest slope counts.
-  std::optional<double> steepest;
-  for (const auto& [other, seconds] : times_) {
-    if (are_close(other, trusted_size_)) continue;  // Close sizes would turn noise into a slope.
-    // A fixed part counts only as far as the noise cannot explain it.
-    const double then = seconds * (other > trusted_size_ ? 1 + noise_ : 1 / (1 + noise_));
-    steepest = std::max(steepest.value_or(0), (then - time) / (static_cast<double>(other) - size));
-  }
-  const double slope = std::clamp(steepest.value_or(HUGE_VAL), time / size / 100, time / size);
+  const double slope =
+      std::clamp(steepest_slope().value_or(HUGE_VAL), time / size / 100, time / size);
   return StepTime{time - slope * size, slope};
 }
 

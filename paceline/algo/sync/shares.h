@@ -37,7 +37,9 @@ class MovingMedian {
 
 // Learns one worker's StepTime from its steps. Steps of different sizes give the ratio of the two
 // parts. The newest steps give the scale. Medians keep noise out, and single slow steps such as the
-// first one. Three steps in a row that are far from the median show a new speed.
+// first one. Three steps in a row that are far from the median show a new speed. But if the speed
+// jumps every few steps, each jump is over before new shares could pay. Then only the median
+// counts.
 class StepTimer {
  public:
   void observe(std::uint64_t samples, double seconds);
@@ -45,14 +47,20 @@ class StepTimer {
   void calibrate(std::uint64_t samples, double seconds) { calibrations_[samples] = seconds; }
   // Null until the steps so far can be trusted. With one size, the fixed part is 0.
   std::optional<StepTime> model() const;
+  bool knows_fixed_time() const { return steepest_slope().has_value(); }
 
  private:
   void change_size(std::uint64_t samples);
+  void count_jump(double slowdown);
+  bool is_erratic() const;
+  std::optional<double> steepest_slope() const;  // Null with only one size.
   bool has_new_speed() const;
 
   std::uint64_t size_ = 0;                 // Size of the newest steps.
   std::vector<double> recent_;             // Durations of the newest steps.
   double noise_ = 0;                       // Usual relative deviation from the median.
+  double jumps_ = 0;                       // Recent share of the steps with which a jump has begun.
+  bool has_jumped_ = false;                // The newest step was far from the model.
   std::uint64_t trusted_size_ = 0;         // The newest size in `times_`.
   std::map<std::uint64_t, double> times_;  // The smallest, largest and newest size.
   std::map<std::uint64_t, double> calibrations_;

@@ -35,6 +35,7 @@ void AuditAttempt::lay_out(std::uint64_t size) {
   const std::vector<protocol::Range> parts = cut_for_audit(size, team_.batch);
   is_extended_ = false;
   std::erase_if(readings_, [](const auto& entry) { return entry.second.role != Control; });
+  if (team_.has_many()) return lay_out_for_many(parts);
   const AuditTeam::Auditor& fastest = team_.auditors.front();
   const bool trainer_helps =
       team_.can_add_dry_runs && fastest.slowdown > kSlow && !team_.reads_alone;
@@ -48,6 +49,25 @@ void AuditAttempt::lay_out(std::uint64_t size) {
   }
   if (trainer_helps) add(Part, team_.trainer, parts.back(), window_);
   if (!team_.reads_alone) add(Reference, reference_reader_, {0, size}, windows_);
+}
+
+// Each auditor makes one reading. In the first audit, they all read while the trainer makes one
+// whole step, and every third one computes the reference. In later audits, half of the auditors
+// read while the other half shares the step.
+void AuditAttempt::lay_out_for_many(const std::vector<protocol::Range>& parts) {
+  using enum Reading::Role;
+  if (team_.is_first) reference_reader_ = team_.auditors.front().id;
+  for (std::uint32_t i = 0; i < team_.auditors.size(); ++i) {
+    const WorkerId id = team_.auditors[i].id;
+    if (!team_.is_first) {
+      add(Part, id, i / 2 % 2 == 0 ? parts.back() : parts.front(), window_ + i % 2);
+    } else if (i % 3 == 0) {
+      add(Reference, id, {0, size_}, window_);
+    } else {
+      add(Part, id, i % 3 == 1 ? parts.back() : parts.front(), window_);
+    }
+  }
+  if (!team_.is_first) add(Reference, reference_reader_, {0, size_}, window_ + 1);
 }
 
 Reading& AuditAttempt::add(Reading::Role role, WorkerId worker, protocol::Range range,

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "paceline/lockstep/audit/readings.h"
+#include "paceline/lockstep/planner/limits.h"
 
 namespace paceline::core::lockstep {
 
@@ -23,6 +24,12 @@ struct AuditTeam {
   bool can_add_dry_runs = false;
   bool reads_alone = false;  // No two workers can be compared, so each auditor makes all readings.
   bool is_background = false;  // The auditors take no part in the steps, and have other weights.
+  bool is_first = false;       // No audit has had a result yet, so no step may be shared.
+
+  // Whether so many workers would wait for a whole batch that the readings need another order.
+  bool has_many() const {
+    return auditors.size() >= kFewWorkers && !can_add_dry_runs && !reads_alone;
+  }
 };
 
 using AuditOrders = std::map<WorkerId, protocol::Audit>;
@@ -75,6 +82,7 @@ class AuditAttempt {
  private:
   std::uint64_t largest_size() const;
   void lay_out(std::uint64_t size);
+  void lay_out_for_many(const std::vector<protocol::Range>& parts);
   Reading& add(Reading::Role role, WorkerId worker, protocol::Range range,
                std::uint32_t from_window);
   std::vector<Reading> readings_for(WorkerId auditor) const;

@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "paceline/base/time.h"
+#include "paceline/lockstep/planner/limits.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::core::lockstep {
@@ -20,9 +21,9 @@ class AuditSchedule {
   bool has_shared() const { return has_shared_; }
   bool has_unaudited() const { return has_unaudited_; }  // A step was shared since the last audit.
   // Whether the last audit is good enough for a run that shares no step from this one on.
-  bool covers(std::uint64_t step) const { return step <= step_ + kFewSteps && !has_doubt_; }
+  bool covers(std::uint64_t step) const { return step <= step_ + kLastSteps && !has_doubt_; }
   bool is_regular_due(std::uint64_t step, Time now) const {
-    return step >= step_ + kMinGap && now >= next_;
+    return step >= step_ + kTrialSteps && now >= next_;
   }
   // Whether the audit near the end is due. It begins a few steps before `end`, so that it has time
   // to repeat readings. If the script does not name its last step, any epoch may be the last one.
@@ -31,19 +32,19 @@ class AuditSchedule {
   // the last `kCostlyGap` steps instead, whichever is less.
   bool is_near_end(const protocol::Enroll& script, std::uint64_t step, std::uint64_t end, Time now,
                    bool may_need_controls, bool is_costly) const {
-    const std::uint64_t in_own_loop = may_need_controls ? kControlledSteps : kFewSteps;
-    const std::uint64_t lead = script.auditing.can_add_dry_runs ? 3 : in_own_loop;
+    const std::uint64_t in_own_loop = may_need_controls ? kControlledSteps : kLastSteps;
+    const std::uint64_t lead = script.auditing.can_add_dry_runs ? kFewSteps : in_own_loop;
     if (step + lead < end || step_ + lead >= end) return false;
     const std::uint64_t gap = std::max(end / 5, is_costly ? std::min(end / 2, kCostlyGap) : 0);
     const bool wants_epoch = script.epoch_steps >= kLongEpoch || end >= step_ + gap;
-    return script.last_step > 0 || (end >= step_ + kMinGap && (wants_epoch || now >= next_));
+    return script.last_step > 0 || (end >= step_ + kTrialSteps && (wants_epoch || now >= next_));
   }
   // Returns about how many steps lie between two such audits if the last step is unknown.
   static std::uint64_t gap_near_ends(const protocol::Enroll& script, std::uint64_t step,
                                      bool is_costly) {
     if (script.epoch_steps >= kLongEpoch) return script.epoch_steps;
     return std::max(
-        {script.epoch_steps, kMinGap, step / 4, is_costly ? std::min(step, kCostlyGap) : 0});
+        {script.epoch_steps, kTrialSteps, step / 4, is_costly ? std::min(step, kCostlyGap) : 0});
   }
 
   void require(bool is_required) { is_required_ = is_required; }
@@ -60,19 +61,13 @@ class AuditSchedule {
   void end(std::uint64_t step, Time now, Duration took, bool has_doubt) {
     has_unaudited_ = false;
     has_doubt_ = has_doubt;
-    pause(step, now, took);
-  }
-  // Puts off the next regular audit. A step that only times one machine does so too.
-  void pause(std::uint64_t step, Time now, Duration took) {
-    if (step_ > 0) next_ = now + kPauseOverAudit * took;
+    if (step_ > 0) next_ = now + from_seconds(2 * kPauseOverCost * to_seconds(took));
     step_ = step;
   }
 
  private:
-  static constexpr int kPauseOverAudit = 100;
-  static constexpr std::uint64_t kFewSteps = 7;  // Steps that may follow the audit near an end.
+  static constexpr std::uint64_t kLastSteps = 7;  // Steps that may follow the audit near an end.
   static constexpr std::uint64_t kControlledSteps = 10;  // Eight readings, and two steps to spare.
-  static constexpr std::uint64_t kMinGap = 10;           // steps
   static constexpr std::uint64_t kCostlyGap = 100;       // steps
   static constexpr std::uint64_t kLongEpoch = 50;
 

@@ -13,7 +13,7 @@
 
 namespace paceline::core::lockstep {
 
-// Leads a run of a script with split batches. Each worker holds the whole model, so no server is
+// Leads a run of a script in lockstep. Each worker holds the whole model, so no server is
 // needed. But somebody must decide who trains which samples, and which steps count. Otherwise
 // workers that lose each other would apply different steps. This class admits workers, and passes
 // their messages to the Training of the script's phase. It keeps nothing that a successor could not

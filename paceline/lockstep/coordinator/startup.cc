@@ -13,9 +13,9 @@ namespace {
 constexpr Duration kRegather = std::chrono::seconds(2);
 
 // A machine that is still starting may be very slow. By default the first step waits only for those
-// that are ready at about the same time.
+// that are ready within a few seconds.
 QuorumOptions quorum_of(const Options& options) {
-  constexpr Duration kTogether = std::chrono::milliseconds(200);
+  constexpr Duration kTogether = std::chrono::seconds(3);
   QuorumOptions quorum = options.quorum;
   const bool wants_all = choices_of(options).wants_all_workers() || !options.takes_over;
   if (!wants_all) quorum.grace = std::min(quorum.grace, kTogether);

@@ -81,7 +81,7 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 }
 
 // A report reaches the parts in this order:
-//   1. the stopwatches, because they need the difference from the worker's last report;
+//   1. the SpeedupEstimator, because it needs the difference from the worker's last report;
 //   2. the roster, from which all later parts read the worker's state;
 //   3. the parts that only take notes, in any order;
 //   4. the rounds. If the main script has ended, they are cancelled before one of them can finish.
@@ -90,11 +90,7 @@ bool Training::take(WorkerId worker, const protocol::Chunk& chunk, const Payload
 void Training::take(WorkerId worker, const protocol::Report& report) {
   const Roster& roster = run_.roster;
   const Member& member = roster.at(worker);
-  scheduler_.speedup_estimator().take(worker, roster.main(), member.report, report, run_.out.now());
-  if (report.alone.whole_steps > (member.report ? member.report->alone.whole_steps : 0)) {
-    run_.step_times.calibrate(worker, job_.script.units,
-                              to_seconds(duration_of(report.alone.whole_nanoseconds)));
-  }
+  if (worker == roster.main()) scheduler_.speedup_estimator().take(member.report, report);
   members_.take(worker, report);
   stragglers_.reported(worker);
   barrier_.take(worker, report);

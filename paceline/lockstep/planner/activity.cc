@@ -6,15 +6,14 @@
 
 namespace paceline::core::lockstep {
 
-Activity next_activity(const Suggestion& suggestion, std::span<const Candidate> candidates,
-                       Needs needs) {
+Activity next_activity(const Plan& plan, std::span<const Candidate> candidates, Needs needs) {
   if (needs.readings == Needs::Readings::InSteps) return Activity::Audit;
   if (needs.readings == Needs::Readings::InBackground) return Activity::BackgroundAudit;
   if (needs.catch_up == Needs::CatchUp::Merge) return Activity::Broadcast;
   // Several workers exchange their gradients in any case.
-  if (needs.catch_up == Needs::CatchUp::Gradients && suggestion.plan.mode == protocol::Mode::Alone)
+  if (needs.catch_up == Needs::CatchUp::Gradients && plan.mode == protocol::Mode::Alone)
     return Activity::FeedJournal;
-  if (needs_trial(suggestion.plan, candidates)) return Activity::Trial;
+  if (needs_trial(plan, candidates)) return Activity::Trial;
   return Activity::Train;
 }
 

@@ -18,7 +18,7 @@ enum class Activity : std::uint8_t {
   Broadcast,        // One worker merges without a step, which brings its weights to joiners.
   FeedJournal,      // One worker trains, and sends its gradients for a straggler to replay.
   Trial,            // Real steps measure new workers, which get cautious shares.
-  Train,            // The best plan that the time budget allows trains.
+  Train,            // The best plan trains.
 };
 
 struct ActivityRules {
@@ -44,17 +44,6 @@ constexpr ActivityRules rules_of(Activity activity) {
   return {.is_typical = true, .is_patient = true};
 }
 
-// A plan before its activity has adapted it.
-struct Suggestion {
-  enum class Source : std::uint8_t {
-    Planner,  // The best plan.
-    Budget,   // The best plan that the time budget allows, after it has refused a better one.
-    Audits,   // The present plan, whose workers an audit needs.
-  };
-  Plan plan;
-  Source source = Source::Planner;
-};
-
 // What the audits and the workers that are behind need from the next rounds.
 struct Needs {
   enum class Readings : std::uint8_t { None, InSteps, InBackground };
@@ -64,8 +53,7 @@ struct Needs {
   CatchUp catch_up = CatchUp::None;
 };
 
-Activity next_activity(const Suggestion& suggestion, std::span<const Candidate> candidates,
-                       Needs needs);
+Activity next_activity(const Plan& plan, std::span<const Candidate> candidates, Needs needs);
 
 // Says whether the plan's shares are a guess, because one of its workers is not measured yet.
 bool needs_trial(const Plan& plan, std::span<const Candidate> candidates);

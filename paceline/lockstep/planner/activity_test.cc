@@ -9,13 +9,13 @@ namespace paceline::core::lockstep::activity_test {
 // Each step adds a reason that overrules all earlier ones.
 TEST(Activities, TheMostUrgentOneComesNext) {
   std::vector<Candidate> workers{{.id = {0}, .is_on_trial = false}, {.id = {1}}};
-  Suggestion suggestion{{.mode = protocol::Mode::Exact, .shares = {{workers[0].id, 4}}}};
+  Plan plan{.mode = protocol::Mode::Synchronous, .shares = {{workers[0].id, 4}}};
   Needs needs{.catch_up = Needs::CatchUp::Gradients};
-  const auto next = [&] { return next_activity(suggestion, workers, needs); };
+  const auto next = [&] { return next_activity(plan, workers, needs); };
   EXPECT_EQ(next(), Activity::Train);
-  suggestion.plan.shares[workers[1].id] = 4;
+  plan.shares[workers[1].id] = 4;
   EXPECT_EQ(next(), Activity::Trial);
-  suggestion.plan.mode = protocol::Mode::Alone;
+  plan.mode = protocol::Mode::Alone;
   EXPECT_EQ(next(), Activity::FeedJournal);
   needs.catch_up = Needs::CatchUp::Merge;
   EXPECT_EQ(next(), Activity::Broadcast);

@@ -10,18 +10,17 @@ namespace {
 
 using protocol::Mode;
 
-constexpr double kNewShares = 1.03;   // Minimum speed-up for changing the shares.
-constexpr double kTrialShare = 0.05;  // Share of the credit that one step of a trial may lose.
+constexpr double kNewShares = 1.03;  // Minimum speed-up for changing the shares.
 // Penalty on the number of workers, because each further one may stall, and needs audits. A plan
 // with twice as many workers must be 3% faster.
 constexpr double kCrowding = 0.04;
 constexpr std::size_t kTriedCounts = 32;
-constexpr double kMinHelp = 0.08;  // Speed relative to the fastest worker.
 
 Plan timed(const Estimator& estimator, Plan plan) {
   const auto model = CostModel::of(plan.mode, estimator);
   plan.step_seconds = model->step_seconds(plan);
   plan.exchange_seconds = plan.step_seconds - model->compute(plan);
+  plan.change_seconds = model->change_seconds(plan);
   return plan;
 }
 
@@ -55,7 +54,7 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
   const bool may_select = estimator.participation == Participation::Useful;
   const Candidates all = may_select ? helpful_workers(estimator) : estimator.all;
   const std::size_t fewest = may_select ? 2 : all.size();
-  const Mode mode = estimator.input.user.merges ? Mode::Local : Mode::Exact;
+  const Mode mode = estimator.input.user.merges ? Mode::Local : Mode::Synchronous;
   std::vector<Plan> plans;
   for (std::size_t count = fewest; count <= all.size(); ++count) {
     // Each estimate looks at all its workers, so a large run tries only some of the large counts.
@@ -71,13 +70,13 @@ std::vector<Plan> joint_plans(const Estimator& estimator, const Plan& current) {
 std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
   const bool is_forced = estimator.participation != Participation::Useful;
   const std::optional<Plan> alone = one_worker(estimator);
+  if (alone && !is_forced && !estimator.input.may_share) return timed(estimator, *alone);
   std::vector<Plan> plans = joint_plans(estimator, current);
   // A worker's first parts include its warm-up, so it may only seem to be slow. The trial goes on
-  // while each step loses only a small share of the budget's credit.
+  // while its steps lose next to nothing.
   const auto is_cheap_trial = [&](const Plan& plan) {
     if (!plan.continues(current)) return false;
-    const double loss = timed(estimator, plan).step_seconds - estimator.alone;
-    return loss <= kTrialShare * estimator.input.credit;
+    return timed(estimator, plan).step_seconds <= kMinGain * estimator.alone + kNoiseSeconds;
   };
   const bool is_measuring =
       needs_trial(current, estimator.all) && std::ranges::any_of(plans, is_cheap_trial);
@@ -92,7 +91,7 @@ std::optional<Plan> best_plan(const Estimator& estimator, const Plan& current) {
     // A run that shares steps has already paid for sharing, so it takes further workers for a
     // smaller gain. Otherwise this threshold and the crowding together could exceed a tenth.
     const bool grows = current.shares.size() > 1 && plan.shares.size() > current.shares.size();
-    return score / crowding * (stays ? kNewWorkers : grows ? kNewWorkers / kNewShares : 1);
+    return score / crowding * (stays ? kMinGain : grows ? kMinGain / kNewShares : 1);
   };
   Plan best = *std::ranges::max_element(plans, {}, merit);
   const auto model = CostModel::of(best.mode, estimator);

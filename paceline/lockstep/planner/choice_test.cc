@@ -38,7 +38,7 @@ struct Choice : ::testing::Test {
 
 TEST_F(Choice, AFastNetworkGivesExactStepsAndAHopelessWorkerIsIdle) {
   for (const double speed : {1.0, 1.0, 1.0, 1.0 / 3, 1.0 / 50}) add(speed);
-  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_EQ(chosen().mode, Mode::Synchronous);
   EXPECT_THAT(shares_of(chosen()), ElementsAre(5, 5, 5, 1));
   EXPECT_THAT(reason(), HasSubstr("worker 4 is idle"));
 }
@@ -111,7 +111,7 @@ TEST_F(Choice, AWorkerIsNotWorthACopyThatOutlastsItsGain) {
   add(1);
   add(1, 0, 1000);
   workers[1].has_weights = workers[1].has_optimizer = false;
-  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_EQ(chosen().mode, Mode::Synchronous);
   input.steps_left = 2;
   EXPECT_EQ(chosen().mode, Mode::Alone);
 }
@@ -128,7 +128,7 @@ TEST_F(Choice, AFarWorkerTrainsAloneOnlyIfThatPaysForACopyAfterEachEpoch) {
 TEST_F(Choice, AUserGetsAllWorkersEvenIfASmallerBatchIsHardlyFaster) {
   for (int i = 0; i < 4; ++i) add(1, 0.98);
   input.user.forces_sharing = true;
-  EXPECT_EQ(chosen().mode, Mode::Exact);
+  EXPECT_EQ(chosen().mode, Mode::Synchronous);
   EXPECT_EQ(chosen().shares.size(), 4U);
 }
 
@@ -156,15 +156,23 @@ TEST_F(Choice, AnIdleWorkerGetsTheReasonThatKeepsItOut) {
   add(1);
   add(1);
   add(1);
-  workers[2].has_weights = false;
-  const Plan two = choose(input, std::span(workers).first(2), {}).value();
-  input.refusal = Refusal::NoCredit;
-  EXPECT_THAT(explain(input, workers, two), HasSubstr("is idle, because the time budget"));
-  input.refusal.reset();
+  input.may_share = false;
+  input.timed = {.shared = 0.2, .alone = 0.16};
+  EXPECT_THAT(reason(),
+              HasSubstr("alone, because a shared step took 200 ms, and a step alone 160"));
+  input.may_share = true;
+  input.timed.reset();
+  input.epoch_steps = 10;
+  workers[1].epoch_delay = workers[2].epoch_delay = 2;
+  EXPECT_THAT(reason(), HasSubstr("between epochs than it saves"));
+  workers[1].epoch_delay = 0;
+  EXPECT_THAT(reason(), HasSubstr("worker 2 is idle"));
   input.steps_left = 1;
+  workers.pop_back();
   workers[1].has_weights = false;
-  const Plan alone = choose(input, std::span(workers).first(1), {}).value();
-  EXPECT_THAT(explain(input, workers, alone), HasSubstr("too few steps remain"));
+  workers[1].link.seconds_per_byte = 1e-8;
+  workers[1].link.round_trip = 0.01;
+  EXPECT_THAT(reason(), HasSubstr("too few steps remain"));
 }
 
 TEST_F(Choice, WorkersShareWholeMicroBatches) {

@@ -10,7 +10,6 @@ namespace paceline::core::lockstep {
 namespace {
 
 constexpr double kFirstGuess = 0.1;  // seconds of a batch, before anybody is measured
-constexpr double kFarFaster = 3;
 // Seconds of copying and encoding for each float, by Traffic, until a worker has measured them.
 constexpr double kFirstOverhead[] = {0, 3e-9, 2e-9};
 
@@ -61,7 +60,7 @@ Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candi
   }
   std::ranges::sort(all, {}, [&](const Candidate& worker) {
     const double ratio = std::max(1.0, worker.link.seconds_per_byte / best);
-    return std::tuple(worker.is_remote, std::floor(std::log(ratio) / std::log(kFarFaster)),
+    return std::tuple(worker.is_remote, std::floor(std::log(ratio) / std::log(kFarSlower)),
                       time_of(worker).of(input.batch.samples), worker.id);
   });
 }
@@ -72,7 +71,7 @@ Estimator::Estimator(const PlannerInput& given, std::span<const Candidate> candi
 sync::StepTime Estimator::time_of(const Candidate& worker) const {
   const std::uint64_t units = input.batch.samples;
   if (!worker.time) {
-    const bool is_faster = worker.bound && kFarFaster * worker.bound->of(units) < alone;
+    const bool is_faster = worker.bound && kFarSlower * worker.bound->of(units) < alone;
     return is_faster ? *worker.bound : sync::StepTime{0, alone / real(units)};
   }
   const std::uint64_t part = worker.largest_part;
@@ -139,7 +138,8 @@ double CostModel::compute(const Plan& plan, std::optional<Traffic> traffic) cons
 }
 
 double CostModel::score(const Plan& plan) const {
-  const double speedup = learning_speedup(plan, estimator_.alone / step_seconds(plan));
+  const double speedup =
+      learning_speedup(plan, estimator_.alone / (step_seconds(plan) + upkeep(plan)));
   return after_changes(plan, speedup);
 }
 
@@ -246,7 +246,7 @@ Candidates CostModel::newcomers(const Plan& plan) const {
   PACELINE_CHECK(!workers.empty(), "a trial has workers");
   workers.erase(std::ranges::min_element(workers, {}, [](const Candidate& worker) {
     const double pace = worker.bound ? worker.bound->per_sample : HUGE_VAL;
-    return std::tuple(!worker.time, pace * (worker.is_main ? 1 : kFarFaster), worker.id);
+    return std::tuple(!worker.time, pace * (worker.is_main ? 1 : kFarSlower), worker.id);
   }));
   std::erase_if(workers, [](const Candidate& worker) { return worker.time.has_value(); });
   return workers;

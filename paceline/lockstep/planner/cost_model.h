@@ -8,8 +8,6 @@
 // docs/explanation/speedup.md says how the benchmarks measure that.
 namespace paceline::core::lockstep {
 
-inline constexpr double kNewWorkers = 1.07;  // Minimum speed-up to change mode or workers.
-
 using Candidates = std::vector<Candidate>;
 
 inline double real(std::uint64_t number) { return static_cast<double>(number); }
@@ -46,6 +44,8 @@ class CostModel {
   // Returns the plan with which the current shares could go on, if any.
   virtual std::optional<Plan> renew(Plan current) const = 0;
   virtual double step_seconds(const Plan& plan) const = 0;
+  // Returns the average seconds that audits and the ends of epochs add to each step.
+  virtual double upkeep(const Plan&) const { return 0; }
   // Returns the seconds of one step without the network. `traffic` adds its copying and encoding.
   double compute(const Plan& plan, std::optional<Traffic> traffic = {}) const;
   // Returns the expected speed-up of learning, less change_seconds().

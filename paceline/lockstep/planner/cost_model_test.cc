@@ -27,7 +27,7 @@ struct Costs : ::testing::Test {
 };
 
 TEST_F(Costs, OnlyAMergeBetweenHostsHidesBehindTheSteps) {
-  EXPECT_NEAR(seconds(Mode::Exact, 8), 0.13, 1e-6);
+  EXPECT_NEAR(seconds(Mode::Synchronous, 8), 0.13, 1e-6);
   EXPECT_NEAR(seconds(Mode::Local, 8), 0.08, 1e-6);
   workers[1].is_remote = false;
   EXPECT_NEAR(seconds(Mode::Local, 8, 5), 0.09, 1e-6);
@@ -37,7 +37,7 @@ TEST_F(Costs, ANewGroupCostsWhatTheStepsLoseWhileItForms) {
   for (Candidate& worker : workers) worker.has_weights = worker.has_optimizer = true;
   input.backends = {.is_asked_for = true, .forming_seconds = 4};
   for (const Candidate& worker : workers) input.backends.placements[worker.id] = {};
-  const Plan plan{Mode::Exact, {{{0}, 8}, {{1}, 8}}};
+  const Plan plan{Mode::Synchronous, {{{0}, 8}, {{1}, 8}}};
   const Estimator estimator(input, workers);
   const auto model = CostModel::of(plan.mode, estimator);
   EXPECT_NEAR(model->change_seconds(plan), 4 * (1 - 0.085 / 0.13), 1e-6);
@@ -48,7 +48,7 @@ TEST_F(Costs, ANewGroupCostsWhatTheStepsLoseWhileItForms) {
 TEST_F(Costs, ATrialCoversItsStepsAndAPlanThatLosesAWorkerEnds) {
   workers[1].time.reset();
   workers[1].link.round_trip = 1;
-  for (const Mode mode : {Mode::Exact, Mode::Local}) {
+  for (const Mode mode : {Mode::Synchronous, Mode::Local}) {
     const Estimator estimator(input, workers);
     const auto model = CostModel::of(mode, estimator);
     Plan plan = model->plans(estimator.all).at(0);

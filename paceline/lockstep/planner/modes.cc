@@ -11,7 +11,6 @@ namespace {
 
 using protocol::Mode;
 
-constexpr double kAloneRound = 0.25;  // seconds
 // Seconds of a step below which Paceline's own overhead hides the speeds of the workers.
 constexpr double kShortStep = 0.01;
 constexpr std::uint64_t kLocalSteps[] = {1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64};
@@ -24,27 +23,6 @@ constexpr double kRarerMerges = 1.2;
 // Loss of learning for each step of a round, and further loss with messages of one bit.
 constexpr double kLossOfMerging = 0.15;
 constexpr double kLossOfOneBit = 0.04;
-constexpr std::uint64_t kTrialSteps = 3;
-
-std::string refusal_text(Refusal refusal) {
-  constexpr const char* kWayOut = "; --split-batches on uses all workers anyway";
-  switch (refusal) {
-    case Refusal::Upkeep:
-      return cat("another worker would cost more time between epochs than it saves", kWayOut);
-    case Refusal::FewSteps:
-      return cat("too few steps remain to make up for the start-up cost of another worker",
-                 kWayOut);
-    case Refusal::WasSlower:
-      return cat("shared steps were slower than predicted", kWayOut);
-    case Refusal::NoCredit:
-      break;
-  }
-  return cat(
-      "the time budget does not yet cover the start-up cost of another worker. The budget grows "
-      "with "
-      "each step",
-      kWayOut);
-}
 
 std::string time_text(double seconds) {
   if (seconds >= 10) return cat(fixed(seconds, 0), " s");
@@ -71,10 +49,8 @@ std::string sitting_out_text(const Estimator& estimator, const Plan& plan) {
     if (!plan.shares.contains(id)) out.push_back(cat(id));
   }
   if (out.empty()) return "";
-  const std::optional<Refusal> refusal = estimator.input.refusal;
   return cat(out.size() == 1 ? "; worker " : "; workers ", join(out),
-             out.size() == 1 ? " is" : " are", " idle, because ",
-             refusal ? refusal_text(*refusal) : "more workers would not save time");
+             out.size() == 1 ? " is" : " are", " idle, because more workers would not save time");
 }
 
 std::string resizing_text(const Candidates& all) {
@@ -105,7 +81,7 @@ class GradientModel final : public CostModel {
   using CostModel::CostModel;
 
   std::optional<Plan> exact(std::span<const Candidate> workers, Participation participation) const {
-    Plan plan{.mode = Mode::Exact, .encoding = input_.lossless()};
+    Plan plan{.mode = Mode::Synchronous, .encoding = input_.lossless()};
     if (!split(plan, workers, participation, Traffic::Gradients)) return std::nullopt;
     return with_old_sizes(std::move(plan));
   }
@@ -121,6 +97,22 @@ class GradientModel final : public CostModel {
 
   double step_seconds(const Plan& plan) const override {
     return compute(plan, Traffic::Gradients) + estimator_.gradient_wait(plan) / real(plan.steps);
+  }
+
+  // In a script's own loop, each worker validates after an epoch, and a slow worker takes longer.
+  // The others wait for it, or they pay for a takeover, and lack its help until it is back. In an
+  // audit of such a loop, the workers make a step without the one that has the largest part.
+  double upkeep(const Plan& plan) const override {
+    double delay = 0;
+    double largest = 0;
+    for (const Candidate& worker : estimator_.members(plan)) {
+      const double part = real(plan.shares.at(worker.id)) / real(units_);
+      const double without = 2 * worker.takeover_price + part * worker.epoch_delay;
+      delay = std::max(delay, std::min(worker.epoch_delay, without));
+      largest = std::max(largest, part);
+    }
+    const double audit = compute(plan) / (1 - largest);
+    return delay / std::max(1.0, real(input_.epoch_steps)) + audit / input_.audit_gap;
   }
 
   std::string explain(const Plan& plan) const override {
@@ -151,7 +143,7 @@ class AloneModel final : public CostModel {
       const bool is_known =
           worker.is_main ? worker.time || worker.has_weights : !worker.is_on_trial;
       const double trust = is_known ? 1 : worker.time ? 0.95 : 0.5;
-      const double merit = score(plan) * (worker.is_main ? 1.05 : 1) * trust;
+      const double merit = score(plan) * (worker.is_main ? kMinGain : 1) * trust;
       if (!best || merit > best->first) best = {merit, std::move(plan)};
     }
     return best ? std::vector{best->second} : std::vector<Plan>();
@@ -162,7 +154,12 @@ class AloneModel final : public CostModel {
 
   std::string explain(const Plan& plan) const override {
     const WorkerId trainer = plan.shares.begin()->first;
-    return cat("worker ", trainer, " trains alone, because ", obstacle(trainer));
+    std::string timed;
+    if (input_.timed && estimator_.all.size() > 1) {
+      timed = cat("a shared step took ", time_text(input_.timed->shared), ", and a step alone ",
+                  time_text(input_.timed->alone), ", and ");
+    }
+    return cat("worker ", trainer, " trains alone, because ", timed, obstacle(trainer));
   }
 
  private:
@@ -185,21 +182,31 @@ class AloneModel final : public CostModel {
                whole, kFix, " or a faster machine would help");
   }
 
+  // Says why the run does not share, although the cost model expects faster steps. `step` is in
+  // seconds, and includes the upkeep.
+  const char* cost_text(double step) const {
+    if (step * kMinGain >= estimator_.alone)
+      return "another worker would cost more time in audits and between epochs than it saves";
+    if (!input_.may_share)
+      return "the last try of sharing has lost time. The run tries again later";
+    return "too few steps remain to make up for the start-up cost of another worker";
+  }
+
   // Says what would let a second worker help.
   std::string obstacle(WorkerId trainer) const {
     if (estimator_.all.size() == 1) return "no other worker is there";
     if (input_.is_indivisible()) return "its batch cannot be divided";
-    if (input_.refusal) return refusal_text(*input_.refusal);
     const GradientModel gradients(estimator_);
     const auto plan = gradients.exact(estimator_.all, Participation::Useful);
     const auto is_nearly_all = [&](const auto& share) { return 12 * share.second > 11 * units_; };
     if (!plan || std::ranges::any_of(plan->shares, is_nearly_all)) return small_part_text(trainer);
-    if (gradients.compute(*plan) * kNewWorkers > estimator_.alone)
+    if (gradients.compute(*plan) * kMinGain > estimator_.alone)
       return "a part of a batch is hardly faster than the whole; a larger batch (which changes the "
              "training) would help";
-    // The steps themselves would be faster, so the planner has rejected the cost of the change.
-    if (gradients.step_seconds(*plan) * kNewWorkers < estimator_.alone)
-      return refusal_text(Refusal::FewSteps);
+    const double step = gradients.step_seconds(*plan);
+    if (step * kMinGain < estimator_.alone)
+      return cat(cost_text(step + gradients.upkeep(*plan)),
+                 "; --split-batches on uses all workers");
     return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
                " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle,
                ". Or try --merge, which sends less, but changes the result");
@@ -234,7 +241,7 @@ class MergeModel final : public CostModel {
 
   void begin_trial(Plan& plan) const override {
     CostModel::begin_trial(plan);
-    plan.steps = std::min(plan.steps, kTrialSteps);
+    plan.steps = std::min(plan.steps, kFewSteps);
   }
 
   std::string explain(const Plan& plan) const override {
@@ -254,7 +261,7 @@ class MergeModel final : public CostModel {
       plan.steps = steps;
       fit_encoding(plan);
       double merit = score(plan);
-      if (steps == 1 && merit > (is_under_way ? 1 : kNewWorkers)) merit *= kRarerMerges;
+      if (steps == 1 && merit > (is_under_way ? 1 : kMinGain)) merit *= kRarerMerges;
       if (best && merit <= best->first) break;
       best = {merit, plan};
     }

@@ -14,6 +14,9 @@ namespace paceline::core::lockstep {
 inline constexpr double kClosingBits = 8.25;
 inline constexpr double kMinBits = 8.25 / 120;  // The codec has the multiples of this.
 
+// Seconds of a round in which one worker trains alone, unless one step takes longer.
+inline constexpr double kAloneRound = 0.25;
+
 // The kind of data that a round exchanges.
 enum class Traffic : std::uint8_t { Nothing, Gradients, Merges };
 
@@ -32,13 +35,14 @@ struct Plan {
   double step_seconds = 0;
   double seconds_per_bit = 0;   // Time of a merge, for each bit a weight.
   double exchange_seconds = 0;  // The part of `step_seconds` in which nobody computes.
+  double change_seconds = 0;    // Time for transfers and new sizes before the plan gains anything.
 
   std::vector<WorkerId> workers() const {
     std::vector<WorkerId> found;
     for (const auto& [worker, share] : shares) found.push_back(worker);
     return found;
   }
-  bool suits_collective() const { return mode == protocol::Mode::Exact; }
+  bool suits_collective() const { return mode == protocol::Mode::Synchronous; }
   // The same workers can go from one plan to the other without a barrier.
   bool continues(const Plan& other) const {
     return mode == other.mode &&

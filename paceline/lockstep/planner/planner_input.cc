@@ -9,12 +9,10 @@
 namespace paceline::core::lockstep {
 namespace {
 
-// First guess for the time of a collective, relative to Paceline's own route. A probe passes two
-// gateways, so it says little about NCCL or Gloo. The guess is optimistic, so that the run tries
-// them.
-constexpr double kFirstCollectiveRatio = 0.1;
+// Lowest ratio of an exchange's real time to the time that its links suggest. It is also the first
+// guess for a collective. A probe passes two gateways, so it says little about NCCL or Gloo, and an
+// optimistic guess lets the run try them.
 constexpr double kMinCorrection = 0.1;
-constexpr double kBucketBytes = 4U << 20U;  // A script sends its gradient in such buckets.
 
 void remember(std::vector<double>& recent, double ratio) {
   if (recent.size() == 9) recent.erase(recent.begin());
@@ -42,8 +40,6 @@ sync::Batching batching_of(const protocol::Enroll& script, const protocol::PartR
 // lowers the correction only a little.
 void Corrections::observe(const PlannerInput& input, std::span<const Candidate> workers,
                           protocol::Mode mode, Encoding encoding, double seconds) {
-  constexpr double kMinSlowdown = 3;
-  constexpr double kBusyHost = 0.05;  // Seconds that say nothing about a link.
   const bool is_remote = std::ranges::any_of(workers, &Candidate::is_remote);
   const double expected = exchange_seconds(input, workers, encoding);
   double ratio = seconds / expected;
@@ -55,7 +51,7 @@ void Corrections::observe(const PlannerInput& input, std::span<const Candidate> 
     merges_ = std::max(0.7, merges_ * (1 + 0.2 * std::clamp(ratio / merges_ - 1, -0.1, 3.0)));
   }
   const double usual = merges(mode) ? merges_ : gradient_ratio(is_remote);
-  slowdown_ = is_remote && usual > kMinSlowdown && seconds > kBusyHost ? usual : 1;
+  slowdown_ = is_remote && usual > kFarSlower && seconds > kNoiseSeconds ? usual : 1;
 }
 
 void Corrections::observe_collective(const PlannerInput& input, std::span<const Candidate> workers,
@@ -70,7 +66,7 @@ double Corrections::gradient_ratio(bool is_remote) const {
 double Corrections::gradient_seconds(const PlannerInput& input, std::span<const Candidate> workers,
                                      double backward) const {
   if (input.backend(workers).empty()) return own_link_seconds(input, workers, backward);
-  return median_or(collectives_, kFirstCollectiveRatio) *
+  return median_or(collectives_, kMinCorrection) *
          exchange_seconds(input, workers, input.lossless());
 }
 

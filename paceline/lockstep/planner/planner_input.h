@@ -9,13 +9,16 @@
 #include "paceline/core/machine.h"
 #include "paceline/lockstep/planner/activity.h"
 #include "paceline/lockstep/planner/backends.h"
+#include "paceline/lockstep/planner/gain_check.h"
+#include "paceline/lockstep/planner/limits.h"
 #include "paceline/lockstep/planner/plan.h"
-#include "paceline/lockstep/planner/time_budget.h"
 
 // The planner's input: the workers, their links, the script and the user's choices.
 namespace paceline::core::lockstep {
 
 inline constexpr double kReplicaOverModel = 3;  // Adam keeps two values for each weight.
+inline constexpr double kBucketBytes =
+    4U << 20U;  // A gradient is sent in buckets of at most this size.
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
@@ -44,6 +47,8 @@ struct Candidate {
   std::uint64_t largest_part = 0;            // Largest part on which it has made a few steps.
   sync::ResizeTimer resizes = {};
   std::map<Traffic, double> overheads = {};  // Seconds of copying and encoding in a round.
+  double epoch_delay = 0;  // Seconds by which it begins an epoch later than the main worker.
+  double takeover_price = HUGE_VAL;  // Seconds that it costs to go on without it meanwhile.
 
   double seconds_to_take(std::uint64_t size) const {
     return std::ranges::count(resizes.sizes(), size) > 0 ? 0 : resizes.seconds();
@@ -115,11 +120,13 @@ struct PlannerInput {
   double steps_left = 0;          // A guess, unless the script names its last step.
   UserChoices user = {};
   Corrections corrections = {};
-  std::vector<Machine> machines = {};   // With only the aggregators that the run may use now.
-  Backends backends = {};               // Of torch.distributed, for synchronous steps.
-  std::set<WorkerId> late = {};         // Workers that are expected back.
-  double credit = 0;                    // Seconds, from the TimeBudget.
-  std::optional<Refusal> refusal = {};  // Why the TimeBudget has refused a plan with more workers.
+  std::vector<Machine> machines = {};  // With only the aggregators that the run may use now.
+  Backends backends = {};              // Of torch.distributed, for synchronous steps.
+  std::set<WorkerId> late = {};        // Workers that are expected back.
+  double audit_gap = HUGE_VAL;  // Steps between two audits whose readings replace parts of steps.
+  bool may_share = true;        // False while the GainCheck pauses the sharing.
+  std::optional<TimedSteps> timed =
+      {};                               // Set if the last shared steps were slower than one worker.
   Activity activity = Activity::Train;  // Purpose of the current plan.
 
   std::string backend(std::span<const Candidate> workers) const;

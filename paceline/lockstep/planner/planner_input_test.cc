@@ -9,7 +9,7 @@ TEST(Corrections, GradientsFollowTheMedianAndMergesRiseFasterThanTheyFall) {
   const Candidate workers[] = {{.link = {1, 0}, .is_remote = true}};
   Corrections corrections;
   for (const double seconds : {2, 100, 3})
-    corrections.observe(input, workers, protocol::Mode::Exact, {}, seconds);
+    corrections.observe(input, workers, protocol::Mode::Synchronous, {}, seconds);
   corrections.observe(input, workers, protocol::Mode::Local, {}, 2);
   EXPECT_DOUBLE_EQ(corrections.merge_seconds(input, workers, {}), 1.2);
   corrections.observe(input, workers, protocol::Mode::Local, {}, 0);

@@ -2,27 +2,19 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 
-#include "paceline/base/text.h"
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/protocol/validate.h"
 
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr double kSpreadGain = 1.1;  // Minimum speed-up of aggregators over the coordinator.
-constexpr double kFarSlower = 2;     // Slowdown from which a link counts as unusual.
-constexpr double kMinSliceBucket = 8U << 10U;      // floats
-constexpr double kLargestSliceBucket = 1U << 20U;  // floats
+constexpr double kUnusualLink = 2;             // Slowdown from which a link gets a smaller slice.
+constexpr double kMinSliceBucket = 8U << 10U;  // floats
 constexpr double kWantedStripes = 32;
 constexpr double kWindowShare = 0.25;  // Largest share of its buckets that an aggregator keeps.
 constexpr double kWindowRoundTrips = 4;
-
-constexpr Duration kFirstPause = std::chrono::seconds(10);
-constexpr std::uint32_t kMaxPauseDoublings = 6;
-constexpr Duration kForgiven = std::chrono::minutes(20);  // after the end of the last pause
-constexpr Duration kMinExchangeTimeout = std::chrono::seconds(10);
-constexpr double kTimeoutOverEstimate = 5;
 
 // A machine that takes part in an exchange.
 struct Site {
@@ -71,7 +63,7 @@ void equalize_links(std::vector<Site>& sites) {
   std::ranges::sort(all);
   const double usual = all[(all.size() - 1) / 2];
   for (Site& site : sites) {
-    if (site.seconds_per_byte < kFarSlower * usual) site.seconds_per_byte = usual;
+    if (site.seconds_per_byte < kUnusualLink * usual) site.seconds_per_byte = usual;
   }
 }
 
@@ -129,7 +121,7 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   balance(sites, count);
   const double transfer = bytes * busiest(sites, count);
   Spread result{.seconds = 2 * round_trip + transfer};
-  if (kSpreadGain * result.seconds > central) return std::nullopt;
+  if (kMinGain * result.seconds > central) return std::nullopt;
 
   const double largest = std::ranges::max(sites, {}, &Site::share).share;
   const double floats = input.float32_bytes / sizeof(float);
@@ -143,7 +135,7 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   const auto owners = static_cast<double>(result.owners.size());
   if (floats < owners) return std::nullopt;
   const double max_stripes = std::floor(bytes / sizeof(float) / kMinSliceBucket / owners);
-  const double fewest = std::ceil(floats * protocol::kMaxSlice / sum / kLargestSliceBucket);
+  const double fewest = std::ceil(input.float32_bytes * protocol::kMaxSlice / sum / kBucketBytes);
   const double stripes = std::max(std::clamp(max_stripes, 1.0, kWantedStripes), fewest);
   // The window must keep the links busy while the first means are on their way.
   const double window = std::clamp(kWindowRoundTrips * round_trip / transfer, kWindowShare, 1.0);
@@ -151,38 +143,6 @@ std::optional<Spread> spread(const PlannerInput& input, std::span<const Candidat
   result.slicing.window =
       static_cast<std::uint32_t>(std::clamp<double>(std::ceil(window * stripes), 2, kMaxWindow));
   return result;
-}
-
-void Aggregators::pause(NodeId aggregator, const std::string& why) {
-  const auto [entry, is_first] = pauses_.try_emplace(aggregator);
-  Pause& pause = entry->second;
-  if (!is_first && out_.now() < pause.until) return;
-  const bool is_forgiven = is_first || out_.now() - pause.until > kForgiven;
-  pause.doublings = is_forgiven ? 0 : std::min(pause.doublings + 1, kMaxPauseDoublings);
-  const Duration length = kFirstPause * (1 << pause.doublings);
-  pause.until = out_.now() + length;
-  out_.log(Level::Info, cat("the run goes on without aggregator ", aggregator.index, " for ",
-                            seconds_text(length), ", because ", why));
-}
-
-std::vector<Machine> Aggregators::usable(std::vector<Machine> machines) const {
-  for (Machine& machine : machines) {
-    std::erase_if(machine.servers, [&](std::uint32_t server) {
-      const auto pause = pauses_.find(server_node(server));
-      return !machine.is_present || (pause != pauses_.end() && out_.now() < pause->second.until);
-    });
-  }
-  return machines;
-}
-
-// The links may be much slower than they seemed. So a run that has had to give up waits longer.
-Duration Aggregators::timeout(double seconds) const {
-  std::uint32_t failures = 0;
-  for (const auto& [aggregator, pause] : pauses_) {
-    if (out_.now() - pause.until < kForgiven) failures = std::max(failures, pause.doublings + 1);
-  }
-  return kMinExchangeTimeout +
-         from_seconds(std::min(kTimeoutOverEstimate * seconds * (1U << failures), 1e6));
 }
 
 }  // namespace paceline::core::lockstep

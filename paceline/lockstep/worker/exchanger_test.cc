@@ -6,7 +6,7 @@ using ExchangerTest = WorkerFixture;
 
 TEST_F(ExchangerTest, ANewRouteGetsTheBucketAgainAndOldMeansDoNotCount) {
   const NodeId aggregator = server_node(0);
-  protocol::Assign assign = round(1, Mode::Exact);
+  protocol::Assign assign = round(1, Mode::Synchronous);
   assign.slicing.slices = {1};
   assign.route.owners = {aggregator};
   receive(assign);

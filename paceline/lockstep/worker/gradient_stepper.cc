@@ -10,8 +10,8 @@ namespace paceline::core::lockstep {
 Action GradientStepper::begin_step() {
   PACELINE_CHECK(!open_.has_begun(), "no exchange outlives its step");
   Stepper::begin_step();
-  // Exact steps need no base for merges. But keep it during an audit. If the run aborts its first
-  // step, the base still spares a copy of the first weights.
+  // Synchronous steps need no base for merges. But keep it during an audit. If the run aborts its
+  // first step, the base still spares a copy of the first weights.
   script_.merger.reset(assign().audit.number != 0 ? script_.merger.id() : 0);
   if (exchange_->has_peers()) out_.send(kCoordinator, protocol::Begun{assign().round});
   // The step's time counts from when it could have begun. So a wait for a CPU core counts as work,

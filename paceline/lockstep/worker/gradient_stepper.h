@@ -12,7 +12,7 @@ enum class Outcome : std::uint8_t {
   Resend,  // The collective has failed. The script gives the same gradient to ready().
 };
 
-// Mode::Exact. The workers average their gradients after each backward pass.
+// Mode::Synchronous. The workers average their gradients after each backward pass.
 //
 // Invariants:
 //   (1) a step uses the mean of an exchange whole or not at all;

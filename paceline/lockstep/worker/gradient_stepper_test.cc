@@ -4,7 +4,7 @@ namespace paceline::core::lockstep::gradient_stepper_test {
 
 struct GradientStepperTest : WorkerFixture {
   void SetUp() override {
-    receive(round(1, Mode::Exact));
+    receive(round(1, Mode::Synchronous));
     ASSERT_EQ(next(), Action::Train);
     worker.rounds().gradient_step()->vote({.needs_resend = true});
     worker.rounds().gradient_step()->ready(0, 1);
@@ -34,7 +34,7 @@ TEST_F(GradientStepperTest, NoStepIsShorterThanItsFloor) {
   worker.link().set_time(milliseconds(15));  // The update is slow only in this step.
   worker.rounds().gradient_step()->end_work();
   worker.loop().end_step();
-  receive(round(2, Mode::Exact));
+  receive(round(2, Mode::Synchronous));
   ASSERT_EQ(next(), Action::Train);
   worker.rounds().gradient_step()->ready(0, 1);
   worker.rounds().count_overhead(milliseconds(2));

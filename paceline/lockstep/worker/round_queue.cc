@@ -11,7 +11,7 @@ std::shared_ptr<Stepper> RoundQueue::make_stepper(const protocol::Assign& assign
     case protocol::Mode::Alone:
       exchanger_.forget_rounding_errors();
       return std::make_shared<SoloStepper>(exchange, script_, out_);
-    case protocol::Mode::Exact:
+    case protocol::Mode::Synchronous:
       return std::make_shared<GradientStepper>(exchange, script_, out_);
     case protocol::Mode::Local:
       return std::make_shared<MergeStepper>(exchange, script_, out_);

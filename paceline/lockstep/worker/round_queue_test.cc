@@ -7,8 +7,8 @@ namespace paceline::core::lockstep::round_queue_test {
 using RoundQueueTest = WorkerFixture;
 
 TEST_F(RoundQueueTest, RefusesOldRoundsAndAChangeOfModeWithoutABarrier) {
-  EXPECT_TRUE(worker.rounds().take(round(2, Mode::Exact)));
-  EXPECT_FALSE(worker.rounds().take(round(2, Mode::Exact)));
+  EXPECT_TRUE(worker.rounds().take(round(2, Mode::Synchronous)));
+  EXPECT_FALSE(worker.rounds().take(round(2, Mode::Synchronous)));
   EXPECT_FALSE(worker.rounds().take(round(3, Mode::Local)));
   worker.rounds().abandon(2);
   EXPECT_TRUE(worker.rounds().take(round(3, Mode::Local)));

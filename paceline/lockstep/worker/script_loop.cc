@@ -21,7 +21,6 @@ void ScriptLoop::report() {
   report.epoch = loop_->epoch;
   report.until = loop_->until;
   report.sync_step = loop_->sync_step;
-  report.alone = stopwatch_.times(now());
   report.has_ended = loop_->has_ended && rounds_.empty();
   report.is_sound = loop_->is_sound;
   const auto news = [](const protocol::Report& r) {
@@ -92,18 +91,15 @@ Action ScriptLoop::answer(Action action) {
   report();
   const bool needs_done =
       action == Action::Merge || is_snapshot(action) || action == Action::Restore;
-  if (action == Action::Train)
-    stopwatch_.begin_step(script_.assignment.step, script_.assignment.parts);
-  if (action == Action::Train || action == Action::Return) stopwatch_.start(now());
   if (needs_done && std::exchange(doing_, action) != action) doing_since_ = now();
   script_.is_behind = action == Action::Behind || (script_.is_behind && action != Action::Restore);
   return action;
 }
 
 Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step) {
-  stopwatch_.end_lap(now());
   loop_ = {.epoch = epoch, .until = until, .sync_step = sync_step};
   if (!script_.is_behind) script_.position.epoch = epoch;
+  script_.epoch_end = until;
   const std::optional<protocol::EpochOver>& over = orders_.over;
   const bool is_over = over && over->epoch == epoch && over->until == until;
   if (!is_over && !transfer_.has_delivery()) rounds_.release(orders_.roll_call);
@@ -123,7 +119,6 @@ Action ScriptLoop::next(std::uint64_t epoch, std::uint64_t until, std::uint64_t 
 
 Action ScriptLoop::flush() {
   if (!loop_) return Action::Return;
-  stopwatch_.end_lap(now());
   rounds_.withdraw_step();
   rounds_.cut();
   if (link_.ending()) return Action::Over;
@@ -187,15 +182,11 @@ void ScriptLoop::give_replica(Action snapshot, Replica replica) {
 // ---- in a step ----
 
 Outcome ScriptLoop::await_mean() {
-  stopwatch_.stop(now());
   GradientStepper* const step = rounds_.gradient_step();
-  const Outcome outcome = step ? step->await_mean() : Outcome::Void;
-  if (outcome != Outcome::Wait) stopwatch_.start(now());
-  return outcome;
+  return step ? step->await_mean() : Outcome::Void;
 }
 
 void ScriptLoop::end_step(std::vector<float> sample) {
-  stopwatch_.end_step();
   rounds_.end_step(std::move(sample));
   report();
 }

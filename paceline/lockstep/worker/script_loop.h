@@ -5,7 +5,6 @@
 
 #include "paceline/lockstep/worker/round_queue.h"
 #include "paceline/lockstep/worker/state_transfer.h"
-#include "paceline/lockstep/worker/stopwatch.h"
 #include "paceline/lockstep/worker/worker_link.h"
 
 namespace paceline::core::lockstep {
@@ -50,10 +49,6 @@ class ScriptLoop {
   Action next(std::uint64_t epoch, std::uint64_t until, std::uint64_t sync_step = 0);
   // The script has left its loop early. This merges its local steps.
   Action flush();
-  // Before these two, the script may say how long its own code has run since the last answer,
-  // and how long ago it has asked for its first batch.
-  void end_lap(double seconds, Duration age) { stopwatch_.end_lap(now(), seconds, age); }
-  void count_saved(double seconds) { stopwatch_.count_saved(seconds); }
   // The script has ended. Its replica stays available until Over.
   Action finish(bool is_sound);
   // Like finish(), for a script that stays in case the main script begins another training, such as
@@ -78,7 +73,6 @@ class ScriptLoop {
 
   // ---- for the Worker
   Orders& orders() { return orders_; }
-  void tick() { stopwatch_.tick(now()); }
   void link_down();
   void report();  // Sends nothing without news.
 
@@ -105,7 +99,6 @@ class ScriptLoop {
   ScriptState& script_;
   RoundQueue& rounds_;
   StateTransfer& transfer_;
-  Stopwatch stopwatch_{options_.script};
   Orders orders_;
   std::optional<protocol::Report> reported_;  // Null on a new link.
   std::optional<Loop> loop_;                  // Null until the script asks, also after Restore.

@@ -66,6 +66,7 @@ struct ScriptState {
       : units(script.units),
         last_step(script.last_step),
         is_open_ended(script.epoch_steps == 0),
+        has_short_steps(script.samples == 0 && script.epoch_steps > 1),
         layout(script.tensors),
         ids(script.process_id),
         merger(layout, pool) {
@@ -87,6 +88,7 @@ struct ScriptState {
   const std::uint64_t units;
   const std::uint64_t last_step;  // As in protocol::Enroll.
   const bool is_open_ended;       // The script finds the end of an epoch only when it gets there.
+  const bool has_short_steps;     // An epoch's last step may have fewer samples than the others.
   const Layout layout;
   // calloc() touches no page of a large vector, and only synchronous steps use it.
   const std::unique_ptr<void, void (*)(void*)> memory{std::calloc(layout.size(), sizeof(float)),
@@ -95,7 +97,8 @@ struct ScriptState {
   Precisions precisions;
   Rng ids;
   protocol::Position position;
-  bool is_behind = false;  // The script passes epochs, and its position stays where it was.
+  bool is_behind = false;       // The script passes epochs, and its position stays where it was.
+  std::uint64_t epoch_end = 0;  // First step after the script's epoch.
   Assignment assignment;
   protocol::Commit commit;     // Of the last mean gradient.
   protocol::Invitation group;  // The script leaves any other group.

@@ -95,7 +95,10 @@ bool Stepper::end_step(std::vector<float> sample) {
   overhead_ += step.overhead;
   exchange_time_ = step.waited;
   const Duration took = out_.now() - step.began - step.waited - step.overhead;
-  times_.emplace_back(took, step.units);
+  round_time_ += took;
+  // A short step would make the worker seem faster than it is.
+  if (!script_.has_short_steps || assignment.step + 1 != script_.epoch_end)
+    times_.emplace_back(took, step.units);
   sample_ = std::move(sample);
   return true;
 }
@@ -120,8 +123,8 @@ protocol::Report Stepper::report() {
   protocol::Report report{.finished = assign().round, .sample = sample_, .norm = largest_norm_};
   report.exchange_nanoseconds = nanoseconds(exchange_time_);
   report.overhead_nanoseconds = nanoseconds(overhead_);
+  report.round_nanoseconds = nanoseconds(round_time_);
   if (times_.empty()) return report;
-  for (const auto& [took, units] : times_) report.round_nanoseconds += nanoseconds(took);
   std::ranges::sort(times_);
   const auto [took, units] = times_[(times_.size() - 1) / 2];
   report.units = units;

@@ -72,7 +72,8 @@ class Stepper {
   Duration exchange_time_{};
 
  private:
-  // Each step's positions, and the time that it would have taken with samples of average cost.
+  Duration round_time_{};
+  // The time and the positions of each step that has a usual size.
   std::vector<std::pair<Duration, std::uint64_t>> times_;
   double largest_norm_ = 0;
   std::vector<float> sample_;

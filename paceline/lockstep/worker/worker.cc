@@ -59,7 +59,6 @@ void Worker::on(const TimerFired& fired) {
   if (fired.id != TimerId::Tick) return;
   link_.tick();
   phase_->exchanger.tick();
-  loop().tick();
   link_.leave_if_overdue();
 }
 

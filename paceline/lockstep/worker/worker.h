@@ -6,7 +6,7 @@
 
 namespace paceline::core::lockstep {
 
-// The role of one script under split batches. The driver calls step(), which hands each input to a
+// The role of one script in lockstep. The driver calls step(), which hands each input to a
 // part. The script calls the parts, after link().set_time(). Nothing blocks, and the caller
 // serialises all calls. A script's call may queue outputs, which the next step() returns.
 //

@@ -80,7 +80,7 @@ function runSummary(run, page) {
     el("div.figures",
       isNumber(speedup) || !hasEnded
         ? figure(!learnsAsAlone && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
-          isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "vs. the fastest machine alone")
+          isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "estimated, vs. the fastest machine alone")
         : figure("Waiting", percentText(waiting), "of all workers' time"),
       isNumber(progress) ? figure("Progress", percentText(Math.floor(100 * progress + 1e-9) / 100), steps)
         : figure("Steps", countText(step), !hasEnded && step > 0 && sentence("`paceline.epochs(n)` tells the total")),

@@ -74,7 +74,7 @@ class LockstepLane final : public Lane {
 
   void sent(Time now, const protocol::RollCall& call) {
     // The Abandon of a synchronous step follows its roll call.
-    if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Exact) abort_step(now);
+    if (!rounds_.empty() && rounds_.front().mode == protocol::Mode::Synchronous) abort_step(now);
     was_late_ = true;
     begin_recovery(now, LaneEvent::Called, call.round);
   }

@@ -17,7 +17,7 @@ namespace paceline::report {
 // their steps. Times are those of frames, in seconds.
 //
 // A point is ready as soon as every worker has logged its name for that step or a later one. So the
-// rule holds for split batches, where all workers log each step, and for whole batches, where each
+// rule holds for lockstep, where all workers log each step, and for whole batches, where each
 // step belongs to one worker. A worker may not log the name at all, because it is idle or leaves
 // validation to the main worker. A report without the name shows that, if it comes kShortWait after
 // the first value. No point waits longer than kLongWait. A value that comes after its point, or

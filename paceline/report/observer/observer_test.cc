@@ -25,7 +25,7 @@ class ObserverTest : public testing::Test {
   ObserverTest() {
     config_.model.script = "train.py";
     config_.cluster.workers = 2;
-    stats_.lockstep = {.mode = protocol::Mode::Exact, .units = 8, .samples = 8};
+    stats_.lockstep = {.mode = protocol::Mode::Synchronous, .units = 8, .samples = 8};
     stats_.workers.resize(2, {.state = State::Computing, .machine = "box"});
     start_observer();
   }
@@ -72,7 +72,7 @@ class ObserverTest : public testing::Test {
   // In each second the worker of another machine computes, and then sends for `sending`.
   void exchange(Duration time, Duration sending) {
     for (const Time end = now_ + time; now_ < end; look()) {
-      say(1, protocol::Assign{.round = ++round_, .mode = protocol::Mode::Exact});
+      say(1, protocol::Assign{.round = ++round_, .mode = protocol::Mode::Synchronous});
       now_ += 1s - sending / 2;
       hear(1, protocol::Bucket{.exchange = {round_, 0}});
       say(1, protocol::Commit{.exchange = {round_, 0}});
@@ -237,8 +237,8 @@ TEST_F(ObserverTest, AWorkerIsSilentThenLostThenBack) {
 
 TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   begin_training();
-  say(1, protocol::Assign{.round = 1, .mode = protocol::Mode::Exact});
-  say(0, protocol::Assign{.round = 1, .mode = protocol::Mode::Exact});
+  say(1, protocol::Assign{.round = 1, .mode = protocol::Mode::Synchronous});
+  say(0, protocol::Assign{.round = 1, .mode = protocol::Mode::Synchronous});
   pass(1s);
   say(1, protocol::RollCall{2});
   for (const std::uint32_t rank : {0U, 1U}) say(rank, protocol::Abandon{1});
@@ -253,9 +253,9 @@ TEST_F(ObserverTest, ALateWorkerCatchesUpWithoutAnAlert) {
   EXPECT_THAT(prometheus_text(frame_.status, 0),
               HasSubstr(R"(worker_stalls_total{worker="1",machine="box #1"} 1)"));
   hear(1, protocol::Report{.released = 2});
-  say(1,
-      protocol::Assign{.round = 8, .mode = protocol::Mode::Exact, .replay = protocol::Replay{3}});
-  say(1, protocol::Assign{.round = 9, .mode = protocol::Mode::Exact});
+  say(1, protocol::Assign{
+             .round = 8, .mode = protocol::Mode::Synchronous, .replay = protocol::Replay{3}});
+  say(1, protocol::Assign{.round = 9, .mode = protocol::Mode::Synchronous});
   pass(2s);
   hear(1, protocol::Report{.finished = 8, .released = 8});
   pass(3s);

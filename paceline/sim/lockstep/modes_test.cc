@@ -62,7 +62,7 @@ class SteepLearner final : public Learner {
 using Setting = std::pair<Mode, Compression>;
 constexpr Setting kSparse{Mode::Local, Compression::Sparse};
 constexpr Setting kSettings[] = {{Mode::Alone, Compression::Float32},
-                                 {Mode::Exact, Compression::Float32},
+                                 {Mode::Synchronous, Compression::Float32},
                                  {Mode::Local, Compression::Float32},
                                  kSparse};
 
@@ -70,7 +70,7 @@ PlannerInput forcing(Setting setting, PlannerInput planner_input) {
   const auto [mode, compression] = setting;
   planner_input.user.compression = compression;
   planner_input.user.merges = core::lockstep::merges(mode);
-  planner_input.user.forces_sharing = mode == Mode::Exact;
+  planner_input.user.forces_sharing = mode == Mode::Synchronous;
   return planner_input;
 }
 
@@ -148,7 +148,7 @@ TEST_P(Modes, NoChangeOfPlanLeadsAwayFromTheWeightsAlone) {
   for (const Setting& first : kSettings) {
     for (const Setting& second : kSettings) {
       const auto has = [&](Mode mode) { return first.first == mode || second.first == mode; };
-      if (has(Mode::Local) && has(Mode::Exact)) continue;  // No run has both.
+      if (has(Mode::Local) && has(Mode::Synchronous)) continue;  // No run has both.
       if (first == second) continue;
       SCOPED_TRACE(cat("settings ", &first - kSettings, " and ", &second - kSettings));
       EXPECT_EQ(train(first, second).exit_code, 0);

@@ -97,12 +97,52 @@ TEST_F(Planning, OneBadMomentCostsFewSharedSteps) {
   }
 }
 
-TEST_F(Planning, SixteenHostsShareRightAfterTheAudit) {
-  setup.program.steps = 9;
-  setup.program.names_last_step = false;
+TEST_F(Planning, SixteenHostsWaitForOnlyOneWholeBatch) {
+  setup.program.steps = setup.program.epoch_steps = 300;
   const Outcome outcome = train(0.005, {}, 16);
-  EXPECT_EQ(outcome.steps[15], 9U);
-  EXPECT_LT(outcome.seconds, 3.6);
+  EXPECT_EQ(outcome.steps[15], 300U);
+  EXPECT_GE(outcome.stats.lockstep->audits.passed, 3U);
+  EXPECT_EQ(outcome.stats.lockstep->audits.doubt, "");
+  std::vector<std::size_t> slow_steps;
+  for (std::size_t step = 1; step < 100; ++step) {
+    if (outcome.reached[step + 1] - outcome.reached[step] > milliseconds(400))
+      slow_steps.push_back(step);
+  }
+  EXPECT_THAT(slow_steps, ::testing::IsEmpty());
+  EXPECT_LT(outcome.reached[300] - outcome.reached[290], seconds(1)) << "with the last audit";
+}
+
+// Four equal hosts. In each period, a host is three times slower with a probability of 1/4.
+struct Load : Planning {
+  // Returns the run's time over that of equal shares.
+  double relative_time(Duration period) {
+    setup.program.steps = setup.program.epoch_steps = 600;
+    setup.program.units = 24;
+    setup.cluster.speeds.assign(4, {.step = milliseconds(300), .jitter = 0.02});
+    Rng rng(1);
+    for (Speed& speed : setup.cluster.speeds) {
+      for (Time from{}; from < seconds(150); from += period) {
+        if (rng.chance(1, 4)) speed.slow.push_back({3, from, from + period});
+      }
+    }
+    const double planned = train(0.002, {}, 4).seconds;
+    const lockstep::Setup defaults = setup;
+    setup.run.forces_sharing = true;
+    setup.run.takes_over = false;
+    setup.run.choose = [](const auto&, auto, const auto&) {
+      return core::lockstep::Plan{.mode = Mode::Synchronous,
+                                  .shares = {{{0}, 6}, {{1}, 6}, {{2}, 6}, {{3}, 6}},
+                                  .step_seconds = 0.1};
+    };
+    const double equal = train(0.002, {}, 4).seconds;
+    setup = defaults;
+    return planned / equal;
+  }
+};
+
+TEST_F(Load, SharesFollowLastingChangesAndNotNoise) {
+  EXPECT_LT(relative_time(milliseconds(300)), 1.03);
+  EXPECT_LT(relative_time(seconds(3)), 0.8);
 }
 
 TEST_F(Planning, AScriptThatCompilesGetsThreeSizesAtMost) {
@@ -193,11 +233,12 @@ struct Joining : Planning {
 };
 
 TEST_F(Joining, EqualMachinesShareByTheThirdStepWithoutAStateTransfer) {
-  for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Exact), {3.0, Mode::Local}}) {
+  for (const auto& [transfer, mode] : {std::pair(0.3, Mode::Synchronous), {3.0, Mode::Local}}) {
     first_shared = UINT64_MAX;
     setup.run.merges = mode == Mode::Local;
     EXPECT_EQ(train(transfer).stats.lockstep->mode, mode);
-    EXPECT_EQ(first_shared, mode == Mode::Exact ? 3U : 2U) << "a background audit takes one step";
+    EXPECT_EQ(first_shared, mode == Mode::Synchronous ? 3U : 2U)
+        << "a background audit takes one step";
     EXPECT_LT(transferred, 1000U);
   }
 }

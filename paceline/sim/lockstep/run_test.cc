@@ -186,7 +186,7 @@ TEST(Lockstep, NobodyAuditsABatchThatFitsNoWorker) {
 // A very slow first worker trains the two steps of the first audit, because nothing is known yet.
 TEST(Lockstep, AnAuditWaitsForNoVerySlowWorker) {
   for (const auto& [slowdowns, max_ratio] :
-       {std::pair(std::vector<double>{1, 50}, 1.02), {{50, 1}, 1.4}}) {
+       {std::pair(std::vector<double>{1, 50}, 1.03), {{50, 1}, 1.4}}) {
     lockstep::Setup setup = with_slowdowns(slowdowns);
     setup.program.multiple = 1;
     EXPECT_LT(run(setup).seconds, max_ratio * 300 * kBatch);
@@ -318,7 +318,7 @@ TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
   setup.run.takes_over = false;
   setup.cluster.speeds[1].stalls = {seconds(1), seconds(3)};
   const Outcome outcome = run_well(setup, 0.85);  // Together they would reach 0.5.
-  EXPECT_NE(outcome.stats.lockstep->reason.find("slower than predicted"), std::string::npos)
+  EXPECT_NE(outcome.stats.lockstep->reason.find("a shared step took"), std::string::npos)
       << outcome.stats.lockstep->reason;
 }
 

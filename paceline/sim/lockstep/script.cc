@@ -197,7 +197,7 @@ void Script::compute_gradient() {
 
 bool Script::send_half() {
   const auto weight = static_cast<double>(count_of(parts_of_pass()));
-  if (worker_.script().assignment.mode == protocol::Mode::Exact)
+  if (worker_.script().assignment.mode == protocol::Mode::Synchronous)
     worker_.rounds().gradient_step()->ready(worker_.script().vector.size() / 2, weight);
   return go(&Script::end_pass, half_);
 }

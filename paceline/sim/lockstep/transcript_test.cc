@@ -140,7 +140,7 @@ TEST(Transcript, Stall) {
   lockstep::Setup setup = two_workers();
   setup.cluster.faults = {{.kind = Fault::Kind::Pause,
                            .node = worker_node({1}),
-                           .at = milliseconds(5000),
+                           .at = milliseconds(4800),
                            .length = milliseconds(2000)}};
   expect_transcript("stall.txt", setup);
 }

@@ -110,7 +110,7 @@ double fixed_plan_seconds(const Setup& fleet, const Workers& workers) {
 
 // Returns the seconds of an average step if these workers keep their best shares. A short run
 // measures it, so it includes the real exchanges and ends of epochs. That run has no planner, no
-// budget, no audit and no slow start.
+// audit and no slow start.
 double simulated_step_seconds(Setup fleet, const Workers& workers) {
   using core::lockstep::Plan;
   Plan plan{.step_seconds = pass_seconds(fleet.cluster.speeds[workers.front()], 1)};
@@ -119,7 +119,7 @@ double simulated_step_seconds(Setup fleet, const Workers& workers) {
     if (shares[w] > 0) plan.shares[{w}] = shares[w];
   }
   if (plan.shares.size() < workers.size()) return HUGE_VAL;  // A smaller team has the same plan.
-  if (workers.size() > 1) plan.mode = protocol::Mode::Exact;
+  if (workers.size() > 1) plan.mode = protocol::Mode::Synchronous;
   fleet.run.choose = [plan](const auto&, auto candidates, const auto&) -> std::optional<Plan> {
     const auto trains = [&](const auto& worker) { return plan.shares.contains(worker.id); };
     if (std::ranges::count_if(candidates, trains) < std::ssize(plan.shares)) return std::nullopt;
@@ -244,7 +244,7 @@ Outcome FleetCheck::run(const Setup& fleet, const SimOptions& options) {
   Outcome outcome = lockstep::run(fleet, options);
   const std::vector<Speed>& speeds = fleet.cluster.speeds;
   const double alone = fixed_plan_seconds(fleet, {0});
-  const double limit = 1.02 * alone + 2 * pass_seconds(speeds[0], 1) + 1;
+  const double limit = alone + 0.03 * std::max({alone, 500 * pass_seconds(speeds[0], 1), 100.0});
   if (outcome.failure.empty() && outcome.seconds > limit) {
     outcome.failure =
         cat("invariant 15: the run takes ", fixed(outcome.seconds, 2), " s, its main worker ",

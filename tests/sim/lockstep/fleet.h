@@ -6,7 +6,7 @@
 
 #include "tests/sim/lockstep/setup.h"
 
-// This file checks the guarantee of core::lockstep::TimeBudget on fleets of heterogeneous hosts.
+// This file checks the planner's guarantee (ADR 27) on fleets of heterogeneous hosts.
 namespace paceline::sim::lockstep {
 
 // Draws 2 to 8 hosts with steady speeds down to 1/30, and a script of 10 to 1,000 steps with
@@ -25,8 +25,8 @@ Outcome check_long_fleet(const Setup& fleet, const SimOptions& options = {});
 // Compares runs with times that it computes from their setups, without the run's own estimates.
 class FleetCheck {
  public:
-  // Runs a fleet. The outcome fails if it takes 2%, two steps and one second longer than its main
-  // worker alone.
+  // Runs a fleet. The outcome fails if it takes 3% longer than its main worker alone. A run of
+  // fewer than 500 steps or 100 s may lose as much time as a run of that length.
   Outcome run(const Setup& fleet, const SimOptions& options = {});
 
   // A run that always trained alone would keep that guarantee. So 30% of the fleets must have 100

@@ -407,8 +407,7 @@ void TestScript::update(double weight) {
 bool TestScript::end_step() {
   send_answers();
   Script::end_step();
-  if (std::exchange(readings_, {}) > Duration{})  // The script alone would have made none.
-    worker_.loop().end_lap(to_seconds(2 * options_.exchanges * half_), {});
+  readings_ = {};
   const protocol::Position& position = worker_.script().position;
   const bool has_trained = std::exchange(had_, position).trained != position.trained;
   Judge* const judge = listener_.judge();

@@ -234,7 +234,7 @@ void Barrier::begin(const BarrierAction& action, const BarrierView& view) {
   if (!awaited_.empty() || !action.workers.empty()) return;
   for (const Candidate& worker : proposal.candidates) members_.rejoin(worker.id);
   if (!run_.progress.has_begun()) {
-    scheduler_.speedup_estimator().begin(run_.out.now());
+    scheduler_.speedup_estimator().begin();
     run_.progress.begin(run_.out.now());
     run_.out.log(Level::Info, cat("training begins at step ", view.best->position.step));
   }

@@ -75,8 +75,9 @@ std::optional<double> Stragglers::predicted(WorkerId worker, const Wait& wait) c
 // Whether the worker's speed is unknown, and the others can go on without repeating anything.
 bool Stragglers::is_optional(WorkerId worker, const Wait& wait) const {
   const bool has_begun = wait.audit_seconds || !job_.is_at_start(run_.progress);
-  return has_begun && !wait.is_in_step && wait.merge_bytes == 0 && !job_.budget.is_waived() &&
-         job_.script.auditing.is_possible && !run_.step_times.of(worker);
+  return has_begun && !wait.is_in_step && wait.merge_bytes == 0 &&
+         !job_.planner_input.user.wants_all_workers() && job_.script.auditing.is_possible &&
+         !run_.step_times.of(worker);
 }
 
 // Returns the seconds that a healthy worker may still need.
@@ -87,7 +88,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   const double link = run_.links.of(worker).seconds(job_.planner_input.bytes(job_.plan.encoding));
   if (is_optional(worker, wait)) {  // After the Commit, the mean is on its way to the worker.
     const double waited = to_seconds(run_.out.now() - timer_->first_since);
-    return job_.budget.grace() - waited + (wait.audit_seconds ? 0 : 2 * link);
+    return kGraceSeconds - waited + (wait.audit_seconds ? 0 : 2 * link);
   }
   // The worker was late twice without a step in between, so it has probably become slow. The run
   // can measure its new speed only if it waits for a few of its steps.
@@ -114,7 +115,7 @@ double Stragglers::expected(WorkerId worker, const Wait& wait, double stretch) c
   // A worker's first real steps take longer than its dry runs, because the first update allocates
   // the optimizer's state.
   if (run_.step_times.steps(worker) < kStepsToMeasure)
-    resize += job_.budget.is_waived() ? kWarmUpSeconds : job_.budget.grace();
+    resize += job_.planner_input.user.wants_all_workers() ? kWarmUpSeconds : kGraceSeconds;
   // The others have a round of work left while they wait for a merge.
   const double round = static_cast<double>(job_.round_steps()) * job_.plan.step_seconds;
   if (wait.merge_bytes > 0) return round + resize + run_.links.of(worker).seconds(wait.merge_bytes);

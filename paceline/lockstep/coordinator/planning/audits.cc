@@ -9,8 +9,6 @@ namespace {
 // Factor in favour of the main worker when the trainer is chosen. The user sees the main script's
 // losses, so that script should train unless another worker is clearly faster.
 constexpr double kMainBonus = 1.25;
-constexpr std::uint64_t kSoon = 30;       // steps
-constexpr std::uint64_t kShortRun = 100;  // steps
 constexpr const char* kCannotAudit = "it lacks the script's DataLoader or optimizer";
 constexpr const char* kOftenLate = "its workers were late repeatedly";
 constexpr const char* kLateAtEnd = "a late worker has missed the last audit";
@@ -94,9 +92,10 @@ std::vector<protocol::Finding> Audits::follow(AuditDecision decision) {
   if (decision.next == Enlarge) attempt_->enlarge();
   if (decision.next < Retry) return {};
   if (decision.next == End) {
-    // A background audit has compared no two workers, so synchronous steps need an audit of their
-    // own.
-    schedule_.require(is_background());
+    // A background audit has compared no two workers, and the first audit of many workers has left
+    // out the trainer. So another audit must follow.
+    schedule_.require(attempt_ && (is_background() ||
+                                   (attempt_->team().has_many() && attempt_->team().is_first)));
     const Time now = run_.out.now();
     schedule_.end(std::max(run_.progress.step(), steps_.begin + 1), now, now - began_,
                   !decision.doubt.empty());
@@ -115,14 +114,16 @@ bool Audits::can_compare() const {
          run_.progress.rule().audit_result < protocol::AuditResult::Differs;
 }
 
-// An audit step is also due while the trainer's speed is unknown. Its first step includes the
-// warm-up, so it needs a second whole step to show the time of one machine.
+// The trainer's first step includes the warm-up, so only a second whole step shows the time of one
+// machine. Many workers do not wait for that.
+bool Audits::needs_whole_step(const Plan& plan) const {
+  return plan.shares.size() <= kFewWorkers && !run_.step_times.of(*fastest(plan));
+}
+
 bool Audits::is_due(const Plan& plan, std::uint64_t step) const {
-  if (!shares_steps(plan) || !exchanges_gradients(plan.mode)) return false;
-  const std::optional<WorkerId> trainer = fastest(plan);
-  return trainer &&
-         ((can_compare() && (schedule_.is_required() || !run_.step_times.of(*trainer))) ||
-          is_scheduled(plan, step));
+  if (!shares_steps(plan) || !exchanges_gradients(plan.mode) || !can_compare() || !fastest(plan))
+    return false;
+  return schedule_.is_required() || needs_whole_step(plan) || is_scheduled(step);
 }
 
 Needs::Readings Audits::needed_readings(const Plan& plan, std::uint64_t step) const {
@@ -139,21 +140,42 @@ bool Audits::is_near_end(std::uint64_t step) const {
                                has_costly_audits(job_.plan, job_.script));
 }
 
-bool Audits::is_scheduled(const Plan& plan, std::uint64_t step) const {
+bool Audits::is_scheduled(std::uint64_t step) const {
   const protocol::Enroll& script = job_.script;
-  // An epoch's last batch may be short, and would give a wrong time for a whole step.
+  // An epoch's last batch may be too short for the readings.
   const bool may_be_short =
       script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
   if (!schedule_.has_unaudited() || may_be_short) return false;
-  if (merges(plan.mode) || !can_compare()) return schedule_.is_regular_due(step, run_.out.now());
   const std::uint64_t end = job_.next_end(run_.progress.loop());
-  if (end > 0 && end < step + kSoon) return is_near_end(step);
-  return schedule_.is_regular_due(step, run_.out.now()) && is_affordable(2 * last_cost(plan));
+  if (end > 0 && end < step + kFewSteps * kTrialSteps) return is_near_end(step);
+  return schedule_.is_regular_due(step, run_.out.now());
 }
 
-// Less than half a step is within the error of the estimates.
-bool Audits::is_affordable(double seconds) const {
-  return seconds <= std::max(job_.budget.credit(), job_.budget.step_alone() / 2);
+// With short epochs, the gap between two audits grows during the run. The estimate therefore uses
+// the gap after half of the remaining steps.
+double Audits::gap() const {
+  const protocol::Enroll& script = job_.script;
+  if (!can_compare() || script.auditing.can_add_dry_runs) return HUGE_VAL;
+  if (script.last_step > 0) return static_cast<double>(script.last_step);
+  const auto half_of_rest = static_cast<std::uint64_t>(job_.planner_input.steps_left / 2);
+  return static_cast<double>(
+      AuditSchedule::gap_near_ends(script, run_.progress.step() + half_of_rest, true));
+}
+
+// Says whether the plan's other workers can make a step while the trainer reads. That step may take
+// `slowdown` times as long as the trainer's whole step.
+bool Audits::can_step_without(WorkerId trainer, double slowdown) const {
+  std::vector<sync::Capability> others;
+  for (const auto& [worker, share] : job_.plan.shares) {
+    const std::optional<sync::StepTime> time = run_.step_times.bound(worker);
+    if (worker != trainer && time && run_.roster.find(worker) != nullptr)
+      others.push_back({*time, run_.roster.at(worker).script.capacity});
+  }
+  const std::optional<sync::Shares> shares = sync::divide(job_.planner_input.batch, others);
+  const double whole =
+      run_.step_times.bound(trainer).value_or(sync::StepTime{}).of(job_.script.units);
+  return shares && (job_.planner_input.user.wants_all_workers() ||
+                    shares->seconds <= slowdown * whole + kGraceSeconds);
 }
 
 bool Audits::order_last(const Plan& next) {
@@ -161,7 +183,7 @@ bool Audits::order_last(const Plan& next) {
   if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !fastest(plan)) return false;
   const bool ends_sharing = next.shares.size() == 1 && !schedule_.covers(run_.progress.step());
   if (!schedule_.has_unaudited() || !ends_sharing) return false;
-  schedule_.require(is_affordable(last_cost(plan)));
+  schedule_.require(can_step_without(*fastest(plan), 1 / kMinHelp));
   if (!schedule_.is_required()) run_.metrics.set_doubt(judge_.give_up(kTooSlow).doubt);
   return schedule_.is_required();
 }
@@ -173,7 +195,7 @@ bool Audits::needs_barrier(std::uint64_t step) const {
 bool Audits::keeps_plan(std::uint64_t step) const {
   if (is_background() || step != steps_.begin + steps_.count || !is_due(job_.plan, step))
     return false;
-  return attempt_ ? !attempt_->is_handed_out() : !run_.step_times.of(*fastest(job_.plan));
+  return attempt_ ? !attempt_->is_handed_out() : needs_whole_step(job_.plan);
 }
 
 // ---- who does what ----
@@ -184,7 +206,7 @@ std::optional<WorkerId> Audits::fastest(const Plan& plan) const {
     const Member* const member = run_.roster.find(worker);
     if (member == nullptr || !holds_batch(member->script)) continue;
     const std::optional<sync::StepTime> time = run_.step_times.of(worker);
-    // The budget needs the main worker's time, so that worker trains until it is measured.
+    // The main worker's time is the baseline, so that worker trains until it is measured.
     const bool is_first = !has_shared() && worker == run_.roster.main();
     const double speed = time ? 1 / time->of(job_.script.units) : is_first ? HUGE_VAL : 1e-9;
     const double merit = speed * (worker == run_.roster.main() ? kMainBonus : 1);
@@ -199,7 +221,8 @@ AuditTeam Audits::team_of(const Plan& plan, WorkerId trainer) const {
                  .capacity = batch.samples,
                  .batch = batch,
                  .can_add_dry_runs = job_.script.auditing.can_add_dry_runs,
-                 .reads_alone = job_.script.auditing.has_private_samples};
+                 .reads_alone = job_.script.auditing.has_private_samples,
+                 .is_first = run_.progress.rule().audit_result == protocol::AuditResult::None};
   const std::optional<sync::StepTime> best = run_.step_times.of(trainer);
   for (const auto& [worker, share] : plan.shares) {
     if (worker == trainer || run_.roster.find(worker) == nullptr) continue;
@@ -243,33 +266,6 @@ AuditStep Audits::step_for(AuditOrders orders, WorkerId trainer, bool may_share)
   return step;
 }
 
-// With short epochs, the gap between two audits grows during the run. The estimate therefore uses
-// the gap after half of the remaining steps.
-double Audits::upkeep(const Plan& plan) const {
-  if (job_.script.last_step > 0) return 0;
-  const auto half_of_rest = static_cast<std::uint64_t>(job_.planner_input.steps_left / 2);
-  const std::uint64_t gap = AuditSchedule::gap_near_ends(
-      job_.script, run_.progress.step() + half_of_rest, has_costly_audits(plan, job_.script));
-  return cost(plan, true, plan.step_seconds) / static_cast<double>(gap);
-}
-
-// Returns the seconds by which the steps of an audit exceed as many usual steps.
-double Audits::cost(const Plan& plan, bool is_last, double usual_step) const {
-  const std::optional<WorkerId> trainer = fastest(plan);
-  if (!shares_steps(plan) || merges(plan.mode) || !can_compare() || !trainer) return 0;
-  AuditTeam team = team_of(plan, *trainer);
-  if (team.auditors.empty()) return 0;
-  AuditAttempt attempt(0, std::move(team), judge_.wants_large_parts());
-  if (!is_last && !attempt.team().can_add_dry_runs) attempt.free_trainer();
-  if (judge_.rounding() == AuditJudge::Rounding::NeedsControls) attempt.add_controls();
-  double seconds = 0;
-  while (!attempt.is_handed_out()) {
-    const AuditStep step = step_for(attempt.next_orders(), *trainer, is_last);
-    if (!step.shares.empty()) seconds += step.seconds + plan.exchange_seconds - usual_step;
-  }
-  return std::max(0.0, seconds);
-}
-
 void Audits::begin(AuditTeam team, std::uint64_t step) {
   attempt_.emplace(run_.progress.next_round(), std::move(team), judge_.wants_large_parts());
   steps_ = {step, 0};
@@ -277,21 +273,31 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
   schedule_.require(true);
 }
 
-// In a long run, a regular audit begins with a whole step, which times one machine again.
-// While the trainer of a script's own loop reads, slower workers make the step. The budget must pay
-// for that step, except near a known end, for which it has kept a reserve.
-AuditStep Audits::continue_attempt(std::uint64_t step) {
-  const bool is_last = is_near_end(step);
-  const bool is_timed = !is_last && steps_.count == 0 && step > job_.script.phase.step + kShortRun;
-  const bool may_share = schedule_.has_unaudited() && !judge_.wants_large_parts() && !is_timed;
-  const WorkerId trainer = attempt_->team().trainer;
+// While the trainer of a script's own loop reads, slower workers make the step. If they are too
+// slow for that, an auditor reads in its place. Shared steps are worth a longer wait, because only
+// the trainer's reading compares its script with the others.
+AuditStep Audits::continue_attempt() {
+  const AuditTeam& team = attempt_->team();
+  const protocol::AuditResult result = run_.progress.rule().audit_result;
+  const bool has_passed =
+      result == protocol::AuditResult::Mean || result == protocol::AuditResult::Sum;
+  const bool may_share =
+      (schedule_.has_unaudited() || (team.has_many() && has_passed)) && !judge_.wants_large_parts();
+  const WorkerId trainer = team.trainer;
   const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
-  const bool is_worth_it = (is_last && may_share && job_.script.last_step > 0) ||
-                           is_affordable(next.seconds - job_.budget.step_alone());
-  const bool is_away = !attempt_->team().can_add_dry_runs && !next.orders.at(trainer).tasks.empty();
-  if (is_away && (next.shares.empty() || !is_worth_it)) attempt_->free_trainer();
+  const bool is_away = !team.can_add_dry_runs && !next.orders.at(trainer).tasks.empty();
+  const double slowdown = schedule_.has_unaudited() ? 1 / kMinHelp : kFarSlower;
+  if (is_away && (next.shares.empty() || !can_step_without(trainer, slowdown)))
+    attempt_->free_trainer();
   ++steps_.count;
   return step_for(attempt_->next_orders(), trainer, may_share);
+}
+
+std::optional<AuditStep> Audits::whole_step() const {
+  const std::optional<WorkerId> trainer = fastest(job_.plan);
+  if (!trainer) return std::nullopt;
+  const double seconds = static_cast<double>(job_.plan.shares.size()) * job_.plan.step_seconds;
+  return AuditStep{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
 }
 
 std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barrier) {
@@ -301,22 +307,11 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (!job_.script.auditing.is_possible) run_.metrics.set_doubt(judge_.give_up(kCannotAudit).doubt);
   if (!trainer && can_compare() && schedule_.is_required())
     run_.metrics.set_doubt(judge_.give_up(kTooLarge).doubt);
-  if (!trainer) return std::nullopt;
-  const double seconds = static_cast<double>(plan.shares.size()) * plan.step_seconds;
-  const AuditStep whole{.shares = {{*trainer, job_.script.units}}, .seconds = seconds};
-  if (merges(plan.mode) || !can_compare()) {
-    // This whole step only times one machine, for the reported speed-up. A short run that merges
-    // makes it only once, because the other workers do not help during it.
-    const bool is_timed = run_.stats.lockstep->speedup && step < job_.script.phase.step + kShortRun;
-    if ((is_timed && merges(plan.mode)) || !is_scheduled(plan, step)) return std::nullopt;
-    schedule_.pause(step + 1, run_.out.now(), from_seconds(seconds));
-    return whole;
-  }
   if (!is_at_barrier || !is_due(plan, step)) return std::nullopt;
   if (attempt_ && !keeps_plan(step)) follow(judge_.retry(kOftenLate));
-  if (!schedule_.is_required() && !is_scheduled(plan, step)) return whole;
+  if (!schedule_.is_required() && !is_scheduled(step)) return whole_step();
   if (!attempt_) begin(team_of(plan, *trainer), step);
-  return continue_attempt(step);
+  return continue_attempt();
 }
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {

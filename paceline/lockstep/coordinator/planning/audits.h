@@ -16,8 +16,7 @@ namespace paceline::core::lockstep {
 // In the steps of an audit, some workers make small readings (audit/attempt.h), and the others take
 // over their parts. Workers that merge never have equal weights, so they cannot be compared. Such a
 // run makes one background audit instead: one worker trains alone, while each auditor compares its
-// own readings outside the training steps. Later that run only lets one worker make a few whole
-// steps, which the SpeedupEstimator times.
+// own readings outside the training steps.
 //
 // Invariants: (1) no step is shared before the first audit has ended; (2) the steps of an attempt
 // follow each other, with a barrier before each.
@@ -36,16 +35,9 @@ class Audits {
   bool explains_drift() const;
   std::vector<protocol::Finding> take_stray_update() { return follow(judge_.judge_stray_update()); }
 
-  // ---- the seconds by which a plan's audits delay the main worker
-  double first_cost(const Plan& plan) const {
-    return schedule_.is_required() ? cost(plan, false, job_.budget.step_alone()) : 0;
-  }
-  double last_cost(const Plan& plan) const { return cost(plan, true, job_.budget.step_alone()); }
-  // Returns the cost of the audits before the ends of epochs, as average seconds for each step.
-  double upkeep(const Plan& plan) const;
-
   // ---- rounds
   bool needs_barrier(std::uint64_t step) const;
+  double gap() const;                         // Returns PlannerInput::audit_gap.
   bool keeps_plan(std::uint64_t step) const;  // An audit needs the present plan's workers.
   bool is_due(const Plan& plan, std::uint64_t step) const;
   Needs::Readings needed_readings(const Plan& plan, std::uint64_t step) const;  // at a barrier
@@ -54,6 +46,8 @@ class Audits {
   bool order_last(const Plan& next);
   // Call it for each round of the plan. Null: the workers get their usual shares.
   std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
+  // Returns a step that the fastest worker makes whole, or null if no worker can.
+  std::optional<AuditStep> whole_step() const;
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
   bool has_shared() const { return schedule_.has_shared(); }
 
@@ -67,14 +61,14 @@ class Audits {
  private:
   bool can_compare() const;
   bool is_near_end(std::uint64_t step) const;
-  bool is_scheduled(const Plan& plan, std::uint64_t step) const;
-  bool is_affordable(double seconds) const;
+  bool is_scheduled(std::uint64_t step) const;
+  bool needs_whole_step(const Plan& plan) const;
+  bool can_step_without(WorkerId trainer, double slowdown) const;
   std::optional<WorkerId> fastest(const Plan& plan) const;
   AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
   AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
-  double cost(const Plan& plan, bool is_last, double usual_step) const;
   void begin(AuditTeam team, std::uint64_t step);
-  AuditStep continue_attempt(std::uint64_t step);
+  AuditStep continue_attempt();
   std::vector<protocol::Finding> follow(AuditDecision decision);
 
   RunState& run_;

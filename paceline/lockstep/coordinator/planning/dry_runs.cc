@@ -80,11 +80,10 @@ bool DryRuns::cancel(std::uint64_t step) {
 }
 
 bool DryRuns::is_busy(WorkerId worker, std::uint64_t step) const {
-  constexpr Duration kLongestOrder = std::chrono::minutes(20);  // A compiler may be very slow.
   if (!orders_.contains(worker) || job_.plan.shares.contains(worker)) return false;
   const Order& order = orders_.at(worker);
   return (!order.open.empty() || step < order.aligned_step) &&
-         run_.out.now() < order.sent + kLongestOrder;
+         run_.out.now() < order.sent + 2 * kLongestStall;  // A compiler may be very slow.
 }
 
 bool DryRuns::is_aligned(WorkerId worker, std::uint64_t step) const {
@@ -98,16 +97,16 @@ bool DryRuns::needs_barriers(std::uint64_t step) const {
 }
 
 // Returns true while the barrier should wait for a worker's dry runs. By default it waits only if
-// steps are shorter than the budget's grace. With longer steps, an equally fast machine would have
+// steps are shorter than the grace period. With longer steps, an equally fast machine would have
 // finished already.
 bool DryRuns::holds_barrier(std::uint64_t step) const {
   constexpr Duration kWaitIfWanted = std::chrono::seconds(10);
   const auto timeout = [&](WorkerId worker) -> Duration {
     if (!run_.options.takes_over || run_.findings.must_wait()) return kLongestStall;
     if (job_.planner_input.user.wants_all_workers()) return kWaitIfWanted;
-    // A worker that was late in its audit has had its wait. The credit must remain for its join.
+    // A worker that was late in its audit has had its wait.
     if (job_.script.auditing.can_add_dry_runs || run_.stats_of(worker).late.stalls > 0) return {};
-    return from_seconds(job_.budget.grace() - job_.budget.step_alone());
+    return from_seconds(kGraceSeconds - job_.plan.step_seconds);
   };
   return std::ranges::any_of(orders_, [&](const auto& entry) {
     const auto& [worker, order] = entry;

@@ -12,11 +12,6 @@
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr Duration kChooseEvery = std::chrono::milliseconds(50);
-// Time for which another mode or other workers must seem better before the plan changes. So a short
-// load peak on one host changes nothing.
-constexpr Duration kSwitchDelay = std::chrono::seconds(2);
-constexpr double kLongStepSeconds = 0.25;
 constexpr double kMinStepsLeft = 200;
 
 // Estimates the remaining steps. If the script does not name its last step, this assumes that a run
@@ -64,7 +59,6 @@ void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
   const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
   if (!has_changed || (plan_.shares.size() > 1 && !plan_.shares.contains(worker))) return;
   planner_input_.corrections = {};
-  job_.budget.trust_estimates();
 }
 
 // A slow exchange does not show which link has caused it. So this lowers the estimates of all
@@ -76,7 +70,6 @@ void Scheduler::blame_links(const Plan& plan) {
     if (run_.roster.is_remote(worker)) run_.links.slow_down(worker, slowdown);
   }
   planner_input_.corrections = {};
-  job_.budget.trust_estimates();
 }
 
 // Probes delay the exchanges. So a link in use is probed only if its estimate is in question.
@@ -105,12 +98,30 @@ void Scheduler::follow_rule() {
   rounds_.drain();
 }
 
+// A script may compile each new size, and a plan takes a slower route while its group forms. Such
+// steps say nothing about later ones.
+void Scheduler::check_gain(const ClosedRound& closed, std::span<const Candidate> workers) {
+  const std::optional<double> estimated = seconds_alone(planner_input_, workers);
+  if (closed.parts.size() < 2 || !(closed.is_timed || closed.is_audit) || !estimated) return;
+  if (planner_input_.user.wants_all_workers()) return;
+  GainCheck::Alone alone{*estimated};
+  for (const Candidate& worker : workers) {
+    const std::optional<double> whole = run_.step_times.whole_step(worker.id);
+    // A slow worker makes a whole step only in place of the trainer of an audit.
+    if (whole && worker.time && worker.time->of(job_.script.units) < kFarSlower * *estimated / 2)
+      alone.timed = std::min(*whole, alone.timed.value_or(HUGE_VAL));
+  }
+  const bool is_typical =
+      !closed.is_audit && !closed.has_new_sizes && !planner_input_.backends.is_forming;
+  gain_check_.record(run_.out.now(), closed.seconds, is_typical, alone);
+}
+
 void Scheduler::learn(const ClosedRound& closed) {
   std::vector<Candidate> all;
   for (const WorkerId worker : run_.roster.present()) {
     if (auto found = run_.candidate(worker, planner_input_.batch)) all.push_back(std::move(*found));
   }
-  accounting_.record(closed);
+  check_gain(closed, all);
   speedup_estimator_.update(planner_input_, all, closed);
   const std::vector<Candidate> workers = trainers();
   if (closed.exchange_seconds && workers.size() > 1 && closed.is_collective) {
@@ -127,17 +138,13 @@ void Scheduler::learn(const ClosedRound& closed) {
 void Scheduler::renew_trials() {
   review_idle_links();
   for (const auto& [worker, member] : run_.roster.all()) {
-    // Dry runs measure a worker again at no cost to the others. Without them, the worker must take
-    // part in real steps, and the credit must cover three steps at its last speed.
-    const double step =
-        run_.step_times.of(worker).value_or(sync::StepTime{}).of(planner_input_.batch.min_part);
-    const bool is_affordable = dry_runs_.can_calibrate(worker) || 3 * step < job_.budget.credit();
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
-    } else if (run_.links.is_known(worker) && is_affordable &&
+    } else if (run_.links.is_known(worker) && gain_check_.allows_sharing(run_.out.now()) &&
                !dry_runs_.is_busy(worker, rounds_.next_step()) &&
                run_.step_times.retry_idle(worker, run_.out.now(), planner_input_,
-                                          run_.links.of(worker), plan_.step_seconds)) {
+                                          run_.links.of(worker), plan_.step_seconds,
+                                          dry_runs_.can_calibrate(worker))) {
       planner_input_.corrections = {};
       dry_runs_.allow_calibration(worker);
     }
@@ -186,7 +193,6 @@ void Scheduler::remove_dropouts() {
 
 void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t until) {
   rounds_.begin_at(position);
-  accounting_.begin_rounds();
   calibrate_newcomers();
   if (dry_runs_.needs_barriers(position.step + 1) && !merges(plan_.mode)) plan_.steps = 1;
   assign(until);
@@ -194,9 +200,6 @@ void Scheduler::begin_rounds(const protocol::Position& position, std::uint64_t u
 }
 
 void Scheduler::continue_rounds(std::uint64_t until) {
-  // The credit lacks its allowance of steps until the main worker is timed. The run may already
-  // wait for a slower worker's report of that same round, and that wait needs credit.
-  if (job_.budget.step_alone() == 0) accounting_.look_ahead();
   members_.end_epochs(skipped_epochs(run_.roster, plan_, run_.progress.loop().epoch));
   calibrate_newcomers();
   if (is_anybody_due()) rounds_.drain();
@@ -220,10 +223,12 @@ bool Scheduler::can_continue() {
   if (audits_.needs_barrier(step) || dry_runs_.needs_barriers(step)) return false;
   // A lone worker with long steps gets a barrier after each round. That costs it almost nothing. If
   // its next round were assigned in advance, a newcomer would have to wait for that round too.
-  const bool is_long = plan_.step_seconds > kLongStepSeconds || job_.budget.step_alone() == 0;
-  if (plan_.mode == protocol::Mode::Alone && is_long) return false;
+  if (plan_.mode == protocol::Mode::Alone &&
+      (plan_.step_seconds > kAloneRound || plan_.shares.empty() ||
+       !run_.step_times.of(plan_.shares.begin()->first)))
+    return false;
   const bool is_typical = rules_of(job_.activity()).is_typical;
-  if (is_typical && run_.out.now() - chosen_at_ < kChooseEvery) return true;
+  if (is_typical && to_seconds(run_.out.now() - chosen_at_) < kNoiseSeconds) return true;
   const std::vector<Candidate> all = candidates();
   if (!is_typical && awaits_first_steps(all)) return false;
   plan_again(all);
@@ -241,21 +246,23 @@ bool Scheduler::awaits_first_steps(std::span<const Candidate> all) const {
 
 // Between two barriers, the run adopts new shares, goes on as before, or lets its rounds run out.
 void Scheduler::plan_again(std::span<const Candidate> all) {
-  const std::optional<Suggestion> suggestion = next_suggestion(all, rounds_.next_step());
-  if (!suggestion) return rounds_.drain();
-  const Activity next = next_activity(*suggestion, all, needs_between_barriers());
-  Plan plan = adapt(suggestion->plan, next);
+  const std::optional<Plan> best = next_plan(all, rounds_.next_step());
+  if (!best) return rounds_.drain();
+  const Activity next = next_activity(*best, all, needs_between_barriers());
+  Plan plan = adapt(*best, next);
   if (plan.continues(plan_)) return adopt(next, std::move(plan), all);
-  const bool is_urgent =
-      suggestion->source == Suggestion::Source::Budget || !rules_of(next).is_typical;
-  const bool can_wait =
-      rules_of(job_.activity()).is_patient && run_.out.now() - chosen_at_ < kSwitchDelay;
+  const bool is_urgent = !planner_input_.may_share || !rules_of(next).is_typical;
+  const bool can_wait = rules_of(job_.activity()).is_patient &&
+                        to_seconds(run_.out.now() - chosen_at_) < kLastingSeconds;
   if (is_urgent || !can_wait) rounds_.drain();
 }
 
 void Scheduler::assign(std::uint64_t until) {
   const std::uint64_t step = rounds_.next_step();
-  const auto audit = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
+  auto audit = step < until ? audits_.next_round(step, rounds_.is_empty()) : std::nullopt;
+  // The others stay in the plan during a timed whole step, so they need no state transfer after it.
+  if (!audit && step < until && plan_.shares.size() > 1 && gain_check_.take_whole_step())
+    audit = audits_.whole_step();
   rounds_.assign(until, run_.machines.has_other_hosts() ? trainers() : std::vector<Candidate>(),
                  audit);
   if (!audit || audit->shares.size() > 1) audits_.note_shared(step, rounds_.next_step());
@@ -270,6 +277,10 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
   const auto [epoch, until] = run_.progress.loop();
   const std::uint64_t step = best != nullptr ? best->position.step : rounds_.next_step();
   planner_input_.steps_left = steps_left(job_.script, step, until);
+  planner_input_.audit_gap = audits_.gap();
+  planner_input_.may_share = gain_check_.allows_sharing(run_.out.now());
+  planner_input_.timed = gain_check_.timed();
+  const bool takes_over = run_.options.takes_over && !run_.findings.must_wait();
   planner_input_.machines = rounds_.all_reduce().machines();
   planner_input_.backends = rounds_.all_reduce().backends();
   std::optional<WorkerId> source = best != nullptr ? best->worker : std::nullopt;
@@ -280,6 +291,10 @@ std::vector<Candidate> Scheduler::candidates(const BestReplica* best) {
     std::optional<Candidate> candidate = run_.candidate(worker, planner_input_.batch);
     if (!candidate || !member.is_available() || member.is_quarantined) continue;
     if (dry_runs_.is_busy(worker, step)) continue;
+    candidate->epoch_delay =
+        run_.step_times.delay_between_epochs(worker, run_.roster.main(), job_.script.units);
+    if (takes_over && candidate->epoch_delay > 0)
+      candidate->takeover_price = replication_.price(worker);
     candidate->has_base = source && log.leads(log.base_of(worker), log.base_of(*source));
     if (best != nullptr) {
       candidate->has_weights = member.has_weights(best->position);
@@ -318,10 +333,11 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
   if (is_bound_to_main(all)) return worker.is_main;
   if (!dry_runs_.needs_calibration(worker.id)) return true;
   if (!worker.has_weights && !job_.is_at_start(run_.progress)) return false;
-  const double credit = std::max(0.0, job_.budget.credit());
+  if (planner_input_.user.wants_all_workers()) return true;
+  // A worker is hopeless if its small reading has taken longer than a whole step.
   if (worker.bound) {
     const double step = seconds_alone(planner_input_, all).value_or(HUGE_VAL);
-    return worker.bound->of(planner_input_.batch.small_part()) < step + credit / 4;
+    return worker.bound->of(planner_input_.batch.small_part()) < step + kGraceSeconds / 4;
   }
   // Before a new phase or coordinator, the links have carried gradients already.
   if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
@@ -329,7 +345,7 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
                     worker.link.seconds(planner_input_.bytes(planner_input_.lossless()));
   if (!planner_input_.backend(all).empty())
     exchange = std::min(exchange, planner_input_.corrections.gradient_seconds(planner_input_, all));
-  return exchange * (job_.script.auditing.can_add_dry_runs ? 2 : 3) < credit;
+  return exchange < kGraceSeconds;
 }
 
 bool Scheduler::is_plan_present(std::span<const Candidate> candidates) const {
@@ -349,52 +365,22 @@ std::optional<Plan> Scheduler::best_plan(std::span<const Candidate> candidates,
   return joint && audits_.is_due(*joint, run_.progress.step()) ? joint : plan;
 }
 
-// Leaves out one worker after the other until the budget agrees: first those that need a transfer,
-// and among them the slowest. The main worker alone is always affordable.
-std::optional<Suggestion> Scheduler::affordable_suggestion(std::vector<Candidate> candidates,
-                                                           const Plan& current) {
-  const std::vector<Candidate> all = candidates;
-  std::optional<Plan> plan = best_plan(candidates, current);
-  if (!plan) return std::nullopt;
-  Suggestion suggestion{std::move(*plan), Suggestion::Source::Planner};
-  std::ranges::stable_sort(candidates, {}, [&](const Candidate& worker) {
-    const double seconds = worker.bound ? worker.bound->of(job_.script.units) : HUGE_VAL;
-    return std::tuple(!worker.is_main, !worker.has_weights, seconds);
-  });
-  planner_input_.refusal.reset();
-  while (candidates.size() > 1) {
-    const std::optional<Refusal> refusal = accounting_.refusal(suggestion.plan, all);
-    if (!refusal) break;
-    planner_input_.refusal = refusal;
-    candidates.resize(candidates.size() - 1 - candidates.size() / 8);
-    std::optional<Plan> smaller = run_.options.choose(planner_input_, candidates, current);
-    if (!smaller) break;
-    suggestion = {std::move(*smaller), Suggestion::Source::Budget};
-  }
-  return suggestion;
-}
-
-std::optional<Suggestion> Scheduler::next_suggestion(std::span<const Candidate> candidates,
-                                                     std::uint64_t step) {
-  if (audits_.keeps_plan(step) && is_plan_present(candidates))
-    return Suggestion{plan_, Suggestion::Source::Audits};
-  accounting_.look_ahead();
-  planner_input_.credit = job_.budget.credit();
+std::optional<Plan> Scheduler::next_plan(std::span<const Candidate> candidates,
+                                         std::uint64_t step) {
+  if (audits_.keeps_plan(step) && is_plan_present(candidates)) return plan_;
   planner_input_.late = stragglers_.late();
   // A plan that has only served the first audit has shared no step, so its speed is unknown. The
   // planner usually prefers the current plan. It gets an empty one here, and chooses freely.
   const bool is_untried =
-      plan_.mode == protocol::Mode::Exact && plan_.shares.size() > 1 && !audits_.has_shared();
+      plan_.mode == protocol::Mode::Synchronous && plan_.shares.size() > 1 && !audits_.has_shared();
   Plan current = is_untried ? Plan{} : plan_;
   replication_.replay.expect_stragglers(candidates, current);
   std::vector<Candidate> ready(candidates.begin(), candidates.end());
   std::erase_if(ready, [&](const Candidate& one) { return !may_be_planned(one, candidates); });
-  if (auto suggestion = affordable_suggestion(std::move(ready), current)) return suggestion;
+  if (auto plan = best_plan(ready, current)) return plan;
   if (audits_.is_background()) return std::nullopt;
   // The ready workers cannot compute a batch, so the others join without a calibration.
-  if (auto plan = run_.options.choose(planner_input_, candidates, current))
-    return Suggestion{*plan};
-  return std::nullopt;
+  return run_.options.choose(planner_input_, candidates, current);
 }
 
 // ---- activities ----
@@ -418,9 +404,9 @@ Needs Scheduler::needs_at_barrier(const Plan& plan, const BestReplica& best,
 Plan Scheduler::adapt(Plan plan, Activity activity) const {
   replication_.joiners.leave_room(plan);
   if (activity == Activity::Audit) {
-    plan.mode = protocol::Mode::Exact;
+    plan.mode = protocol::Mode::Synchronous;
   } else if (activity == Activity::FeedJournal) {
-    plan.mode = protocol::Mode::Exact;
+    plan.mode = protocol::Mode::Synchronous;
     plan.steps = 1;
     plan.encoding = plan_.encoding;
   }
@@ -434,20 +420,18 @@ std::optional<Proposal> Scheduler::propose(const BestReplica& best) {
     review_audit();
     order_background_readings(step);
     const std::vector<Candidate> all = candidates(&best);
-    std::optional<Suggestion> suggestion = next_suggestion(all, step);
-    if (!suggestion) {
+    std::optional<Plan> plan = next_plan(all, step);
+    if (!plan) {
       if (audits_.cancel_background() || dry_runs_.cancel(step)) continue;
       return Proposal{};
     }
-    if (is_plan_present(all) && audits_.order_last(suggestion->plan))
-      suggestion = Suggestion{plan_, Suggestion::Source::Audits};
-    const Activity next =
-        next_activity(*suggestion, all, needs_at_barrier(suggestion->plan, best, all));
+    if (is_plan_present(all) && audits_.order_last(*plan)) plan = plan_;
+    const Activity next = next_activity(*plan, all, needs_at_barrier(*plan, best, all));
     if (next == Activity::BackgroundAudit && !audits_.is_background()) {
-      audits_.begin_in_background(suggestion->plan, step);
+      audits_.begin_in_background(*plan, step);
       continue;
     }
-    return Proposal{adapt(suggestion->plan, next), all, next};
+    return Proposal{adapt(*plan, next), all, next};
   }
   return std::nullopt;
 }
@@ -501,6 +485,15 @@ void Scheduler::restart_with(std::optional<WorkerId> worker) {
   planner_input_.activity = Activity::Train;
 }
 
+void Scheduler::note_change(const Plan& before, std::size_t candidates) {
+  if (plan_.continues(before)) return;
+  const bool shares = plan_.shares.size() > 1;
+  gain_check_.restart(run_.out.now(), shares ? plan_.change_seconds : 0);
+  if (shares && job_.is_at_start(run_.progress)) gain_check_.begin_together();
+  if (!shares && before.shares.size() > 1 && candidates > 1)
+    gain_check_.stop_sharing(run_.out.now());
+}
+
 void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> candidates) {
   PACELINE_CHECK(rounds_.is_empty() || plan.continues(plan_), "a new plan needs a barrier");
   for (const auto& [worker, share] : plan.shares) {
@@ -508,6 +501,7 @@ void Scheduler::adopt(Activity activity, Plan plan, std::span<const Candidate> c
   }
   const Plan before = std::exchange(plan_, std::move(plan));
   planner_input_.activity = activity;
+  note_change(before, candidates.size());
   for (const auto& [worker, share] : before.shares) {
     if (!plan_.shares.contains(worker) && !audits_.is_background()) audits_.forget(worker);
   }
@@ -559,25 +553,13 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
   const bool is_news = !plan_.continues(explained_.plan) || has_new_route ||
                        candidates.size() > explained_.among ||
                        (is_stuck && !explained_.needs_another_way);
-  // An estimate near a threshold may change the refusal again and again. The status follows it, but
-  // the log gets only a refusal that is more lasting than the last one there.
-  const std::optional<Refusal> refusal = planner_input_.refusal;
-  // Near its end, each run has too few steps left. That must not hide the reason until then.
-  const bool hides_reason = refusal == Refusal::FewSteps && explained_.refusal > refusal;
-  const bool has_new_refusal = refusal != explained_.refusal && !hides_reason;
-  const bool is_logged = is_news || refusal > explained_.logged_refusal;
   const auto has_moved = [&](const auto& share) {
     const auto [less, more] = std::minmax(share.second, explained_.plan.shares.at(share.first));
     return more - less > 1 + more / 10;
   };
-  if (!is_measured || !(is_news || has_new_refusal || std::ranges::any_of(plan_.shares, has_moved)))
-    return;
-  explained_ = {plan_,
-                std::max(explained_.among, candidates.size()),
-                planner_input_.backend(plan_),
-                is_stuck,
-                refusal,
-                is_logged ? refusal : explained_.logged_refusal};
+  if (!is_measured || !(is_news || std::ranges::any_of(plan_.shares, has_moved))) return;
+  explained_ = {plan_, std::max(explained_.among, candidates.size()), planner_input_.backend(plan_),
+                is_stuck};
   std::string reason = explain(planner_input_, candidates, plan_);
   if (is_stuck) {
     reason += ". An idle worker has old weights, so its own log lines are stale";
@@ -586,7 +568,7 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
     reason += cat(". ", kWholeBatchHint);
   }
   run_.metrics.set_reason(std::move(reason));
-  if (is_logged) run_.out.log(Level::Info, run_.stats.lockstep->reason);
+  if (is_news) run_.out.log(Level::Info, run_.stats.lockstep->reason);
 }
 
 }  // namespace paceline::core::lockstep

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "paceline/lockstep/coordinator/barrier/decide.h"
-#include "paceline/lockstep/coordinator/planning/accounting.h"
+#include "paceline/lockstep/coordinator/planning/audits.h"
 #include "paceline/lockstep/coordinator/planning/dry_runs.h"
 #include "paceline/lockstep/coordinator/planning/speedup_estimator.h"
 #include "paceline/lockstep/coordinator/rounds/rounds.h"
@@ -20,9 +20,9 @@ namespace paceline::core::lockstep {
 //
 // Each plan takes the same way (planner/activity.h has the types):
 //
-//   next_suggestion()  asks the planner and the time budget
+//   next_plan()        asks the planner
 //   next_activity()    chooses what the rounds are for
-//   adapt()            fits the suggestion to that activity
+//   adapt()            fits the plan to that activity
 //   adopt()            makes both the current ones
 //
 // Invariant: while rounds are open, the plan keeps its mode, and gains no worker.
@@ -72,6 +72,8 @@ class Scheduler {
  private:
   void follow(const std::vector<protocol::Finding>& findings);
   void follow_rule();
+  void check_gain(const ClosedRound& closed, std::span<const Candidate> workers);
+  void note_change(const Plan& before, std::size_t candidates);
   void blame_links(const Plan& plan);
   void review_busy_links(std::span<const Candidate> workers);
   void review_idle_links();
@@ -82,10 +84,7 @@ class Scheduler {
   bool may_be_planned(const Candidate& worker, std::span<const Candidate> all) const;
   bool is_plan_present(std::span<const Candidate> candidates) const;
   std::optional<Plan> best_plan(std::span<const Candidate> candidates, const Plan& current) const;
-  std::optional<Suggestion> affordable_suggestion(std::vector<Candidate> candidates,
-                                                  const Plan& current);
-  std::optional<Suggestion> next_suggestion(std::span<const Candidate> candidates,
-                                            std::uint64_t step);
+  std::optional<Plan> next_plan(std::span<const Candidate> candidates, std::uint64_t step);
   Needs needs_between_barriers() const;
   Needs needs_at_barrier(const Plan& plan, const BestReplica& best,
                          std::span<const Candidate> all) const;
@@ -112,16 +111,14 @@ class Scheduler {
   const Stragglers& stragglers_;
   Audits audits_{run_, job_};
   DryRuns dry_runs_{run_, job_};
-  Accounting accounting_{run_, job_, replication_, audits_};
-  SpeedupEstimator speedup_estimator_{run_.progress, run_.metrics};
+  GainCheck gain_check_;
+  SpeedupEstimator speedup_estimator_{run_};
   Time chosen_at_{};
   struct {
     Plan plan;
     std::size_t among = 0;  // Maximum number of candidates so far.
     std::string backend;
     bool needs_another_way = false;
-    std::optional<Refusal> refusal;
-    std::optional<Refusal> logged_refusal;
   } explained_;  // What the user was told.
 };
 

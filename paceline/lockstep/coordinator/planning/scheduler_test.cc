@@ -28,17 +28,6 @@ TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
 }
 
-TEST_F(SchedulerTest, TheRoundThatTimesTheMainWorkerHasCreditToWaitForTheOthers) {
-  scheduler.begin_rounds(best, 10);
-  job.budget.record({.elapsed = 1});  // The first audit has used up the allowance of seconds.
-  ASSERT_EQ(job.budget.grace(), 0);
-  for (int step = 0; step < 2; ++step)
-    run.step_times.observe(kMain, {.units = 12, .step_nanoseconds = 3'000'000'000}, 1,
-                           Traffic::Nothing);
-  scheduler.continue_rounds(10);
-  EXPECT_GT(job.budget.grace(), 0.5);
-}
-
 TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDivided) {
   using enum protocol::Finding::Effect;
   for (const WorkerId worker : run.roster.present()) {
@@ -86,7 +75,7 @@ TEST_F(SchedulerTest, OpenRoundsTakeNewSharesButNoOtherModeAndNoFurtherWorker) {
   const Plan first{.mode = Local, .shares = {{kMain, 6}, {kSecond, 6}}};
   const Plan new_shares{.mode = Local, .shares = {{kMain, 8}, {kSecond, 4}}};
   const Plan more{.mode = Local, .shares = job.plan.shares};
-  for (const Plan& next : {new_shares, more, Plan{.mode = Exact, .shares = first.shares}}) {
+  for (const Plan& next : {new_shares, more, Plan{.mode = Synchronous, .shares = first.shares}}) {
     job.plan = first;
     run.options.choose = [&](auto&&...) { return next; };
     scheduler.begin_rounds(best, 10);

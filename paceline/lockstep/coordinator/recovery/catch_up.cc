@@ -116,7 +116,7 @@ void Replayer::expect_stragglers(std::span<const Candidate> candidates, Plan& cu
   for (const Candidate& candidate : candidates) {
     if (!job_.planner_input.late.contains(candidate.id)) continue;
     current.shares.try_emplace(candidate.id, 0);
-    if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Exact;
+    if (current.mode == protocol::Mode::Alone) current.mode = protocol::Mode::Synchronous;
   }
 }
 

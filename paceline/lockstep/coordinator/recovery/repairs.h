@@ -6,8 +6,8 @@
 
 namespace paceline::core::lockstep {
 
-// Exact steps exchange only gradients, so a replica that has gone wrong would stay wrong for ever.
-// This class acts on evidence against a worker's weights or gradients (ADR 16). It marks such
+// Synchronous steps exchange only gradients, so a replica that has gone wrong would stay wrong for
+// ever. This class acts on evidence against a worker's weights or gradients (ADR 16). It marks such
 // workers, and the barrier then gives them a good replica.
 class Repairs {
  public:

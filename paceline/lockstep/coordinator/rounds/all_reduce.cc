@@ -27,12 +27,12 @@ std::vector<Machine> AllReduce::machines() const {
 }
 
 // Says whether a step should wait for a group that still forms. `own_seconds` is the time of an
-// exchange over Paceline's own links. A run without a time budget waits for its first group, so
-// that even a short training uses it.
+// exchange over Paceline's own links. If the user wants all workers, the run waits for its first
+// group, so that even a short training uses it.
 bool AllReduce::waits_for_group(double own_seconds) const {
   constexpr double kFirstPrice = 0.5;  // Seconds, between those of Gloo and of NCCL.
   if (groups_.has_failed()) return false;
-  if (!groups_.price() && job_.budget.is_waived()) return true;
+  if (!groups_.price() && job_.planner_input.user.wants_all_workers()) return true;
   return own_seconds > groups_.price().value_or(kFirstPrice);
 }
 

@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "paceline/lockstep/coordinator/rounds/aggregators.h"
 #include "paceline/lockstep/coordinator/rounds/groups.h"
 #include "paceline/lockstep/coordinator/rounds/round.h"
 #include "paceline/lockstep/exchange/aggregator.h"

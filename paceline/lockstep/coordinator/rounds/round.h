@@ -23,6 +23,8 @@ struct Round {
     bool has_begun = false;
     Time began{};  // Earliest start of its work on the open exchange.
     std::uint64_t exchange_nanoseconds = 0;
+    double seconds = 0;     // The script's own time, from its report.
+    bool is_timed = false;  // Its report has the time of a usual step.
     DriftCheck::Evidence evidence = {};
   };
   // A worker has a complete vector for the open exchange.
@@ -52,6 +54,7 @@ struct Round {
 
   protocol::Assign assign;              // Without parts.
   std::optional<AuditStep> audit = {};  // Replaces the first step.
+  Time assigned{};
   Layout layout = {};
   Duration timeout{};  // Time limit of a spread attempt after its last Offer.
   std::map<WorkerId, Share> shares = {};
@@ -61,6 +64,7 @@ struct Round {
   // The worker that passes on the means of aggregators. Null unless the means are kept.
   std::optional<WorkerId> forwarder = {};
   std::vector<Journal::Exchange> recorded = {};
+  bool has_new_sizes = false;  // A worker has had its first part of that size.
   bool measures_mean = false;  // Whether Exchange::largest_mean is needed.
 };
 

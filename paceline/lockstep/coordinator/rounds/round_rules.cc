@@ -201,7 +201,7 @@ class MergeRules final : public RoundRules {
 
 std::unique_ptr<RoundRules> make_rules(protocol::Mode mode, RoundParts& parts) {
   switch (mode) {
-    case protocol::Mode::Exact:
+    case protocol::Mode::Synchronous:
       return std::make_unique<GradientRules>(parts);
     case protocol::Mode::Local:
       return std::make_unique<MergeRules>(parts);

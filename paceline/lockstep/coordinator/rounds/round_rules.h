@@ -23,11 +23,10 @@ struct ClosedRound {
   std::optional<WorkerId> trainer = {};  // Set if one worker has had the audit's whole step.
   DriftCheck::Comparison comparison = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
-  // The work that other workers have done in place of the main worker, for the time budget.
-  struct {
-    double positions = 0;
-    double steps = 0;  // Steps in which the main worker has had no part.
-  } others = {};
+  double seconds = 0;  // From its assignment, or from the end of the round before, until its end.
+  double main_seconds = 0;     // The main script's time for its steps, without waiting.
+  bool is_timed = true;        // False if it was aborted, or if its step may be short.
+  bool has_new_sizes = false;  // A script may have compiled in it.
 };
 
 // The parts that carry out rounds. They outlive a change of mode.

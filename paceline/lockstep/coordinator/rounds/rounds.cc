@@ -8,21 +8,6 @@
 #include "paceline/lockstep/votes.h"
 
 namespace paceline::core::lockstep {
-namespace {
-
-void count_work(const Round& round, WorkerId main, ClosedRound& closed) {
-  std::map<std::uint64_t, bool> has_main;  // by step
-  for (const auto& [worker, share] : round.shares) {
-    if (share.state != Round::State::Finished) continue;
-    for (const protocol::Part& part : share.parts) {
-      has_main[part.step] |= worker == main;
-      if (worker != main) closed.others.positions += static_cast<double>(part.range.count);
-    }
-  }
-  for (const auto& [step, is_there] : has_main) closed.others.steps += is_there ? 0 : 1;
-}
-
-}  // namespace
 
 // ---- assigning ----
 
@@ -48,7 +33,8 @@ void Rounds::assign(std::uint64_t until, std::span<const Candidate> workers,
                          .mode = plan.mode,
                          .encoding = plan.encoding,
                          .rule = run_.progress.rule()},
-              .audit = std::move(audit)};
+              .audit = std::move(audit),
+              .assigned = run_.out.now()};
   // With a limit of 0 the workers only measure their gradients. A lone worker measures nothing.
   if (run_.roster.all().size() > 1) round.assign.limit = run_.guard.limit();
   round.assign.overflow.is_allowed = !run_.guard.suspect() && run_.guard.has_seen_overflow();
@@ -169,6 +155,9 @@ void Rounds::take(WorkerId worker, const protocol::Report& report) {
 void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& report) {
   Round::Share& share = round.shares[worker];
   share.exchange_nanoseconds = report.exchange_nanoseconds;
+  share.seconds = to_seconds(duration_of(report.round_nanoseconds));
+  share.is_timed = report.step_nanoseconds > 0;
+  round.has_new_sizes |= run_.step_times.is_new_size(worker, report.units);
   share.evidence = {report.norm, report.sample};
   round.trained = report.position.trained;
   const std::uint64_t expected = common_id(round.assign.round, round.committed);
@@ -176,8 +165,10 @@ void Rounds::finish(WorkerId worker, Round& round, const protocol::Report& repor
   const std::uint64_t steps = rules_->finished(worker, round, report);
   // The overhead of an audit's step includes its readings.
   run_.step_times.observe(worker, report, steps,
-                          round.audit ? Traffic::Nothing : traffic_of(round.assign.mode));
-  run_.metrics.count_round(worker, steps, step_seconds_of(report), share.parts);
+                          round.audit ? Traffic::Nothing : traffic_of(round.assign.mode),
+                          parts_.job.script.units);
+  const double seconds = share.is_timed ? step_seconds_of(report) : share.seconds;
+  run_.metrics.count_round(worker, steps, seconds, share.parts);
 }
 
 // ---- from the vectors to the Commit ----
@@ -291,11 +282,15 @@ ClosedRound Rounds::close(Round& round) {
   closed.is_audit = round.audit.has_value();
   if (round.audit && round.audit->shares.size() == 1)
     closed.trainer = round.audit->shares.begin()->first;
-  count_work(round, run_.roster.main(), closed);
+  const Time now = run_.out.now();
+  closed.seconds = to_seconds(now - std::max(round.assigned, std::exchange(closed_at_, now)));
+  closed.has_new_sizes = round.has_new_sizes;
   std::vector<GradientGuard::Push> gradients;
   closed.is_collective = round.assign.route.group != 0;
   for (const auto& [worker, share] : round.shares) {
+    closed.is_timed &= share.is_timed;
     if (share.state != Round::State::Finished) continue;
+    if (worker == run_.roster.main()) closed.main_seconds = share.seconds;
     std::uint64_t& positions = closed.parts[worker];
     for (const protocol::Part& part : share.parts) positions += part.range.count;
     gradients.push_back({worker, share.evidence.norm});

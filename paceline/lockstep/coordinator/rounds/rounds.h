@@ -76,6 +76,7 @@ class Rounds {
   std::unique_ptr<RoundRules> rules_ = std::make_unique<RoundRules>(parts_);
   RoundRules::Traits traits_;
   bool is_draining_ = false;
+  Time closed_at_{};               // End of the newest closed round.
   std::uint64_t aborted_ = 0;      // The newest round that was aborted.
   std::uint64_t outlier_end_ = 0;  // End of the positions of the guard's outlier.
 };

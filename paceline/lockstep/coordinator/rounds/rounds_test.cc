@@ -44,7 +44,7 @@ class RoundsTest : public PartsTest {
 };
 
 TEST_F(RoundsTest, TheNextExactStepFollowsTheCommit) {
-  assign(protocol::Mode::Exact);
+  assign(protocol::Mode::Synchronous);
   for (const WorkerId worker : {kMain, kSecond}) send_vector(worker);
   EXPECT_FALSE(rounds.has_room());
   EXPECT_EQ(rounds.wait().value().awaited, std::set{kThird});
@@ -54,12 +54,12 @@ TEST_F(RoundsTest, TheNextExactStepFollowsTheCommit) {
 }
 
 TEST_F(RoundsTest, AnExactStepThatLosesAWorkerIsAborted) {
-  EXPECT_TRUE(lose_third(protocol::Mode::Exact, false).empty());
+  EXPECT_TRUE(lose_third(protocol::Mode::Synchronous, false).empty());
   EXPECT_TRUE(rounds.is_empty());
 }
 
 TEST_F(RoundsTest, APinnedStepNamesWhatItLacks) {
-  EXPECT_EQ(lose_third(protocol::Mode::Exact, true).at(0).missing, (Ranges{{68, 4}}));
+  EXPECT_EQ(lose_third(protocol::Mode::Synchronous, true).at(0).missing, (Ranges{{68, 4}}));
 }
 
 TEST_F(RoundsTest, AMergeNamesWhatItLacks) {

@@ -14,7 +14,6 @@
 #include "paceline/lockstep/coordinator/state/metrics.h"
 #include "paceline/lockstep/coordinator/state/progress.h"
 #include "paceline/lockstep/coordinator/state/step_times.h"
-#include "paceline/lockstep/planner/time_budget.h"
 
 namespace paceline::core::lockstep {
 
@@ -98,7 +97,6 @@ struct Job {
   const protocol::Enroll script;
   PlannerInput planner_input;
   Plan plan;
-  TimeBudget budget;
 };
 
 }  // namespace paceline::core::lockstep

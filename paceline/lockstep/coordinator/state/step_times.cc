@@ -4,19 +4,14 @@
 #include <utility>
 
 #include "paceline/core/run_stats.h"
+#include "paceline/lockstep/coordinator/membership/liveness.h"
 
 namespace paceline::core::lockstep {
 namespace {
 
-constexpr std::uint64_t kStepsOnTrial = 10;
-// The first pause is short, because a worker's first measurement is the most likely one to be
-// wrong.
-constexpr double kMinPause = 2.5;      // seconds between two trials of a worker
-constexpr double kMinPauseSteps = 10;  // The planner must see a time before it is forgotten.
-// First pause, relative to the cost of a trial. Dry runs delay nobody, so they may repeat sooner.
-constexpr double kPauseOverTrial = 16;
-constexpr double kPauseOverDryRuns = 6;
-constexpr std::uint32_t kMaxDoublings = 7;
+// First pause of an idle worker, relative to the cost of its trial. It is short, because the first
+// measurement is the most likely one to be wrong, and dry runs delay nobody.
+constexpr double kPauseOverDryRuns = 8;
 
 }  // namespace
 
@@ -62,16 +57,20 @@ bool StepTimes::has_tried(WorkerId member, std::uint64_t positions) const {
   });
 }
 
+bool StepTimes::is_new_size(WorkerId member, std::uint64_t positions) const {
+  const std::vector<std::uint64_t>& sizes = records_.at(member).resizes.sizes();
+  return positions > 0 && !sizes.empty() && std::ranges::count(sizes, positions) == 0;
+}
+
 void StepTimes::enroll(WorkerId worker) { records_[worker].resizes = {}; }
 
-void StepTimes::calibrate(WorkerId member, std::uint64_t units, double seconds) {
-  Trial& trial = records_.at(member).trial;
-  trial.timer.calibrate(units, std::max(seconds, 1e-6));
-  trial.largest_part = units;
+std::optional<double> StepTimes::whole_step(WorkerId member) const {
+  const Trial& trial = records_.at(member).trial;
+  return trial.whole_steps > 1 ? std::optional(trial.whole.value()) : std::nullopt;
 }
 
 void StepTimes::observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
-                        Traffic traffic) {
+                        Traffic traffic, std::uint64_t units) {
   Record& record = records_.at(member);
   Trial& trial = record.trial;
   const double seconds = step_seconds_of(report);
@@ -84,11 +83,17 @@ void StepTimes::observe(WorkerId member, const protocol::Report& report, std::ui
   trial.add({static_cast<double>(report.units), std::max(seconds, 1e-6)});
   if (const std::optional<sync::StepTime> time = trial.timer.model()) {
     const double error = std::min(0.5, std::abs(seconds / time->of(report.units) - 1));
-    trial.noise += (error - trial.noise) / kStepsOnTrial;
+    trial.noise += (error - trial.noise) / static_cast<double>(kTrialSteps);
   }
   trial.overheads[traffic].add(to_seconds(duration_of(report.overhead_nanoseconds)));
-  for (std::uint64_t i = 0; i < std::min<std::uint64_t>(steps, 3); ++i)
+  for (std::uint64_t i = 0; i < std::min(steps, kFewSteps); ++i) {
     trial.timer.observe(report.units, std::max(seconds, 1e-6));
+    if (report.units != units) continue;
+    // Whole steps are rare in a run that shares. So even a first one, with its warm-up, counts.
+    trial.whole.add(std::max(seconds, 1e-6));
+    trial.timer.calibrate(units, trial.whole.value());
+    if (++trial.whole_steps > 1) trial.largest_part = units;
+  }
   record.resizes.observe(report.units, std::max<std::uint64_t>(steps, 1), seconds,
                          to_seconds(duration_of(report.round_nanoseconds)));
   trial.steps += steps;
@@ -130,13 +135,13 @@ double StepTimes::delay_between_epochs(WorkerId member, WorkerId main, std::uint
 }
 
 double StepTimes::warm_up_seconds() const {
-  constexpr double kLongest = 600;  // A worker's report must not make the run wait for ever.
   double seconds = 0;
   for (const auto& [worker, record] : records_) {
     const std::optional<sync::StepTime> time = of(worker);
     seconds = std::max(seconds, record.first_seconds - (time ? time->of(record.first_units) : 0));
   }
-  return std::min(seconds, kLongest);
+  // A worker's report must not make the run wait for ever.
+  return std::min(seconds, to_seconds(kLongestStall));
 }
 
 Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) const {
@@ -145,7 +150,7 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
   const std::uint64_t units = record.last_units;
   Candidate candidate{.id = member,
                       .time = of(member),
-                      .is_on_trial = trial.steps < kStepsOnTrial,
+                      .is_on_trial = trial.steps < kTrialSteps,
                       .bound = bound(member),
                       .noise = trial.noise,
                       .largest_part = trial.largest_part,
@@ -164,7 +169,7 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
     const double half = candidate.time->of(units) / 2;
     candidate.time = {half, half / static_cast<double>(units)};
   } else if (const auto first = of(records_.begin()->first);
-             first && candidate.time && trial.steps > 1 && record.resizes.sizes().size() == 1) {
+             first && candidate.time && trial.steps > 1 && !trial.timer.knows_fixed_time()) {
     // Parts of one size do not show how much of a step's time is fixed. So borrow the fixed time of
     // the first worker, which has also had whole batches. Never guess more, because a large fixed
     // time could leave this worker idle.
@@ -178,23 +183,23 @@ Candidate StepTimes::describe(WorkerId member, const sync::Batching& batch) cons
 void StepTimes::takes_part(WorkerId member) {
   Record& record = records_.at(member);
   record.out_since.reset();
-  if (record.trial.steps > 10 * kStepsOnTrial) record.failed_trials = 0;
+  if (record.trial.steps > 10 * kTrialSteps) record.failed_trials = 0;
 }
 
 bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
-                           double run_step) {
+                           double run_step, bool has_dry_runs) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
-  if (of(member) && record.trial.steps > 0)
-    record.trial.steps = kStepsOnTrial;  // Its trial is over.
+  if (of(member) && record.trial.steps > 0) record.trial.steps = kTrialSteps;  // Its trial is over.
   const bool knows_parts = record.last_units <= planner_input.batch.samples / 4;
   const std::uint64_t part = knows_parts ? planner_input.batch.min_part : record.last_units;
   const double step = bound(member).value_or(sync::StepTime{}).of(part);
   const double models = record.trial.overheads.contains(Traffic::Merges) ? 1 : 8;
   const double cost = 3 * step + models * link.seconds(planner_input.float32_bytes);
-  const double factor = record.last_units > 0 ? kPauseOverTrial : kPauseOverDryRuns;
-  const double pause = std::max({kMinPause, kMinPauseSteps * run_step, factor * cost}) *
-                       (1U << record.failed_trials);
+  // The planner must see a time for some steps before it is forgotten.
+  const double shortest = std::max(kLastingSeconds, static_cast<double>(kTrialSteps) * run_step);
+  const double factor = has_dry_runs ? kPauseOverDryRuns : kPauseOverCost;
+  const double pause = std::max(shortest, factor * cost) * (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};
   for (auto& [worker, other] : records_) other.trial.overheads.erase(Traffic::Merges);

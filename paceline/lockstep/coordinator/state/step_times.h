@@ -18,20 +18,22 @@ class StepTimes {
   std::optional<sync::StepTime> of(WorkerId worker) const;  // Null before its second pass.
   // The same, or else a cautious guess from a cold pass or from an audit's readings.
   std::optional<sync::StepTime> bound(WorkerId worker) const;
+  // Returns the seconds of its newest whole steps, or null if it has made fewer than two.
+  std::optional<double> whole_step(WorkerId member) const;
   std::uint64_t steps(WorkerId member) const { return records_.at(member).steps; }
   // Whether the worker's last steps had at most twice as many positions.
   bool has_tried(WorkerId member, std::uint64_t positions) const;
+  // Whether the worker has made steps, but none with this many positions.
+  bool is_new_size(WorkerId member, std::uint64_t positions) const;
   // Returns a candidate with only the measured fields.
   Candidate describe(WorkerId member, const sync::Batching& batch) const;
 
   void enroll(WorkerId worker);  // A new process may have to compile again.
   void forget(WorkerId worker) { records_[worker] = {.steps = records_[worker].steps}; }
   void clear() { records_.clear(); }
-  // Records the script's own time for a whole step, from the worker's stopwatch.
-  void calibrate(WorkerId member, std::uint64_t units, double seconds);
-  // Records `steps` steps like the one that the worker reports.
+  // Records `steps` steps like the one that the worker reports. A whole step has `units` positions.
   void observe(WorkerId member, const protocol::Report& report, std::uint64_t steps,
-               Traffic traffic);
+               Traffic traffic, std::uint64_t units = 0);
   void observe(WorkerId member, std::uint64_t positions, const protocol::Calibrated& pass);
   void observe(WorkerId member, std::uint64_t positions, const protocol::Projection& projection);
   // Records the time from the end of a worker's epoch until its script has asked for the next one.
@@ -43,7 +45,7 @@ class StepTimes {
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
   // trial. `run_step` is the time of the run's present steps, in seconds.
   bool retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
-                  double run_step);
+                  double run_step, bool has_dry_runs);
   void takes_part(WorkerId member);
 
  private:
@@ -57,6 +59,8 @@ class StepTimes {
     void add(Pass pass);
 
     sync::StepTimer timer;
+    sync::MovingMedian whole;  // seconds
+    std::uint64_t whole_steps = 0;
     std::map<Traffic, sync::MovingMedian> overheads;  // seconds
     std::uint64_t steps = 0;                          // Steps that the timer has seen.
     std::uint64_t largest_part = 0;

@@ -11,10 +11,10 @@ using StepTimesTest = PartsTest;
 TEST_F(StepTimesTest, ThePauseBetweenTwoTrialsDoubles) {
   std::vector<int> trials;
   for (int second = 0; second < 200; ++second) {
-    if (run.step_times.retry_idle(kThird, seconds(second), job.planner_input, {}, 0.1))
+    if (run.step_times.retry_idle(kThird, seconds(second), job.planner_input, {}, 0.1, true))
       trials.push_back(second);
   }
-  EXPECT_THAT(trials, ::testing::ElementsAre(3, 8, 18, 38, 78, 158));
+  EXPECT_THAT(trials, ::testing::ElementsAre(2, 6, 14, 30, 62, 126));
 }
 
 TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
@@ -27,6 +27,19 @@ TEST_F(StepTimesTest, ACalibrationMeasuresAWorkerButReadingsOnlyBoundItsTime) {
   EXPECT_NEAR(run.step_times.of(kSecond).value().of(12), 0.13, 1e-6);
   EXPECT_FALSE(run.step_times.of(kThird));
   EXPECT_GT(run.step_times.bound(kThird).value().of(12), 0.13);
+}
+
+TEST_F(StepTimesTest, EvenAColdWholeStepShowsAFixedTimeButOnlyASecondOneIsTimed) {
+  const auto step = [&](std::uint64_t units, std::uint64_t milliseconds, std::uint64_t count) {
+    run.step_times.observe(kMain, {.units = units, .step_nanoseconds = milliseconds * 1'000'000},
+                           count, Traffic::Gradients, 12);
+  };
+  step(12, 1500, 1);
+  step(6, 1000, 3);
+  EXPECT_NEAR(run.step_times.of(kMain).value().of(12), 1.5, 1e-6);
+  EXPECT_FALSE(run.step_times.whole_step(kMain));
+  step(12, 1200, 1);
+  EXPECT_NEAR(run.step_times.whole_step(kMain).value(), 1.2, 1e-6);
 }
 
 }  // namespace paceline::core::lockstep::step_times_test

@@ -1,0 +1,34 @@
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <string>
+#include <vector>
+
+#include "paceline/core/machine.h"
+#include "paceline/core/outbox.h"
+
+namespace paceline::core::lockstep {
+
+// Remembers which aggregators have failed. Each failure doubles the pause before the next try.
+class Aggregators {
+ public:
+  explicit Aggregators(Outbox& out) : out_(out) {}
+
+  void pause(NodeId aggregator, const std::string& why);
+  // Returns the machines without the aggregators that pause or are on an absent machine.
+  std::vector<Machine> usable(std::vector<Machine> machines) const;
+  // Returns the time after which an exchange that should take `seconds` counts as stuck.
+  Duration timeout(double seconds) const;
+
+ private:
+  struct Pause {
+    Time until{};
+    std::uint32_t doublings = 0;
+  };
+
+  Outbox& out_;
+  std::map<NodeId, Pause> pauses_;
+};
+
+}  // namespace paceline::core::lockstep
