@@ -97,8 +97,7 @@ class EqualParts : public Disjoint {
   std::optional<Batch> lease(WorkerId worker) override {
     if (!has_more_for(worker)) return std::nullopt;
     const Batch free = ledger_.peek(worker, has_others());
-    const std::uint64_t size =
-        roster_.split().part_size(free.begin, free.count, parts_in(free.begin / step_size()));
+    const std::uint64_t size = roster_.split().part_size(free.begin, free.count, parts());
     return ledger_.lease(worker, size, superstep_size(), has_others());
   }
 
@@ -121,7 +120,7 @@ class EqualParts : public Disjoint {
   }
 
  private:
-  virtual std::uint64_t parts_in(std::uint64_t /*step*/) const { return roster_.ready_count(); }
+  virtual std::uint64_t parts() const { return roster_.ready_count(); }  // of a batch
   virtual std::uint64_t superstep_size() const { return step_size(); }
 };
 
@@ -151,20 +150,10 @@ class PartsOnDemand : public EqualParts {
   }
 
  protected:
-  virtual std::uint64_t usual_parts() const { return roster_.split().parts(roster_.ready_count()); }
+  std::uint64_t parts() const override { return roster_.split().parts(roster_.ready_count()); }
 
  private:
-  // Some of a part's time is fixed, so four quarters take longer than the whole batch would. Eight
-  // early steps have parts of half the size. From the two sizes, the scripts calibrate their time
-  // alone (_engines/stopwatch.py). A whole batch would show it too, but its gradient would be very
-  // late.
-  std::uint64_t parts_in(std::uint64_t step) const override {
-    constexpr std::uint64_t kEvery = 16;
-    const bool calibrates = usual_parts() > 1 && step < 8 * kEvery && step % kEvery == kEvery / 2;
-    return usual_parts() * (calibrates ? 2 : 1);
-  }
-
-  std::uint64_t usual_size() const { return step_size() / usual_parts(); }
+  std::uint64_t usual_size() const { return step_size() / parts(); }
 
   // Can faster workers finish their own parts and all free ones, before this one finishes another?
   bool would_finish_last(WorkerId worker) const {
@@ -243,7 +232,7 @@ class StepsOnDemand final : public PartsOnDemand {
     return is_sgd && norms_ > 0 && norm > 0 ? std::min(1.5 * usual_norm_ / norm, 1.0) : 1;
   }
 
-  std::uint64_t usual_parts() const override {
+  std::uint64_t parts() const override {
     return roster_.split().parts(std::max(roster_.ready_count(), 1U) - 1);
   }
 
@@ -251,7 +240,7 @@ class StepsOnDemand final : public PartsOnDemand {
   std::uint64_t superstep_size() const override {
     const std::uint64_t ready = roster_.ready_count();
     const std::uint64_t late = std::min<std::uint64_t>(slots_.count(SlotState::Cancelled), ready);
-    return std::max((ready - late) * step_size() / usual_parts(), step_size());
+    return std::max((ready - late) * step_size() / parts(), step_size());
   }
 
   const WorkerSlots& slots_;
