@@ -334,7 +334,7 @@ TEST(SummaryTest, SaysWhereTheTimeWentOnlyIfMuchIsLost) {
                     .times = {.run = 20, .alone = 20, .ideal = 10, .start = 5, .exchange = 3}};
   EXPECT_THAT(outcome_lines(demo(), stats, "m"),
               testing::Contains("time:     ideal speed-up 2.00x; lost to start-up 5.0s, "
-                                "communication 3.0s, idle time and overhead 2.0s"));
+                                "communication 3.0s, idle time and serial work 2.0s"));
   stats.lockstep->times.run = 12;
   const Json time = training_json(demo(), stats)["time"];
   EXPECT_TRUE(time["text"].is_null());

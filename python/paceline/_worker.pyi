@@ -310,7 +310,6 @@ class LockstepWorker:
 
     def position(self) -> Position: ...
 
-
     def drain(self) -> None:
         """Leaves the run after the present step. Any thread may call this."""
 
@@ -381,7 +380,6 @@ class LockstepWorker:
         """Its arrival ends a wait of the receiver, with `WAIT`."""
 
     def take_evaluation(self) -> StateBuffer | None: ...
-
 
     def begin_collective(self) -> bool: ...
 
