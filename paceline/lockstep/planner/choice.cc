@@ -19,7 +19,6 @@ constexpr std::size_t kTriedCounts = 32;
 Plan timed(const Estimator& estimator, Plan plan) {
   const auto model = CostModel::of(plan.mode, estimator);
   plan.step_seconds = model->step_seconds(plan);
-  plan.exchange_seconds = plan.step_seconds - model->compute(plan);
   plan.change_seconds = model->change_seconds(plan);
   return plan;
 }

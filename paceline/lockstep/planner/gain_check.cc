@@ -44,6 +44,8 @@ void GainCheck::record(Time now, double seconds, bool is_typical, Alone alone) {
     if (to_seconds(now - since_) < pause) return;
     pause_ = std::max(pause, static_cast<double>(kTrialSteps) * shared);
   }
+  // A plan's first steps are slow for many reasons, so they only raise the doubt.
+  if (shared_.size() == kTrialSteps) shared_.clear();
   whole_steps_ = kFewSteps;
   awaited_steps_ = kTrialSteps;
   is_comparing_ = true;

@@ -56,6 +56,12 @@ TEST_F(Gain, SlowerSharingEndsAndIsTriedAgainAfterPausesThatDouble) {
   EXPECT_FALSE(check.timed());
 }
 
+TEST_F(Gain, SlowFirstStepsDoNotEndTheSharing) {
+  train(3, 20);
+  train(100, 0.5);
+  EXPECT_EQ(whole_steps, 3);
+}
+
 TEST_F(Gain, AnEstimateThatIsFarTooHighIsTimedInTheEnd) {
   alone = {.estimated = 3};
   train(200, 1.2);

@@ -8,10 +8,9 @@ namespace paceline::core::lockstep {
 
 // Minimum speed-up for which the run changes its mode, its workers or its route.
 inline constexpr double kMinGain = 1.07;
-inline constexpr double kFarSlower =
-    3;  // Slowdown from which a worker or a link is unlike another.
-inline constexpr double kMinHelp =
-    0.08;  // Speed below which a worker is hopeless. The fastest has 1.
+// Slowdown from which a worker or a link is unlike another.
+inline constexpr double kFarSlower = 3;
+inline constexpr double kMinHelp = 0.08;  // A slower worker is hopeless. The fastest has speed 1.
 // Seconds that a busy host may add to any step or message, so they show nothing.
 inline constexpr double kNoiseSeconds = 0.05;
 inline constexpr double kGraceSeconds = 0.7;  // Longest wait for a worker whose speed is unknown.

@@ -33,9 +33,8 @@ struct Plan {
   std::uint64_t steps = 1;  // Maximum number of steps in a round.
   Encoding encoding = {};
   double step_seconds = 0;
-  double seconds_per_bit = 0;   // Time of a merge, for each bit a weight.
-  double exchange_seconds = 0;  // The part of `step_seconds` in which nobody computes.
-  double change_seconds = 0;    // Time for transfers and new sizes before the plan gains anything.
+  double seconds_per_bit = 0;  // Time of a merge, for each bit a weight.
+  double change_seconds = 0;   // Time for transfers and new sizes before the plan gains anything.
 
   std::vector<WorkerId> workers() const {
     std::vector<WorkerId> found;

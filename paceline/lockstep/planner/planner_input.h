@@ -16,9 +16,8 @@
 // The planner's input: the workers, their links, the script and the user's choices.
 namespace paceline::core::lockstep {
 
-inline constexpr double kReplicaOverModel = 3;  // Adam keeps two values for each weight.
-inline constexpr double kBucketBytes =
-    4U << 20U;  // A gradient is sent in buckets of at most this size.
+inline constexpr double kReplicaOverModel = 3;     // Adam keeps two values for each weight.
+inline constexpr double kBucketBytes = 4U << 20U;  // Maximum size of a gradient's bucket.
 
 // The path between a worker and the coordinator. The defaults hold within one host.
 struct Link {
@@ -125,9 +124,8 @@ struct PlannerInput {
   std::set<WorkerId> late = {};        // Workers that are expected back.
   double audit_gap = HUGE_VAL;  // Steps between two audits whose readings replace parts of steps.
   bool may_share = true;        // False while the GainCheck pauses the sharing.
-  std::optional<TimedSteps> timed =
-      {};                               // Set if the last shared steps were slower than one worker.
-  Activity activity = Activity::Train;  // Purpose of the current plan.
+  std::optional<TimedSteps> timed = {};  // Set if sharing was slower than one worker.
+  Activity activity = Activity::Train;   // Purpose of the current plan.
 
   std::string backend(std::span<const Candidate> workers) const;
   std::string backend(const Plan& plan) const { return backends.of(plan.workers()); }

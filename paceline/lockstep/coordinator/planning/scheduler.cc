@@ -135,16 +135,20 @@ void Scheduler::learn(const ClosedRound& closed) {
   }
 }
 
+// A trial with dry runs is cheap, because they delay nobody. The main worker makes none, and its
+// times are often those of its warm-up. So its trial counts as cheap too, unless it is hopeless.
 void Scheduler::renew_trials() {
   review_idle_links();
   for (const auto& [worker, member] : run_.roster.all()) {
+    const sync::StepTime time = run_.step_times.bound(worker).value_or(sync::StepTime{});
+    const bool may_help = kMinHelp * time.of(job_.script.units) < plan_.step_seconds;
+    const bool is_cheap = worker == run_.roster.main() ? may_help : dry_runs_.can_calibrate(worker);
     if (plan_.shares.contains(worker) || member.state != MemberState::Current) {
       run_.step_times.takes_part(worker);
     } else if (run_.links.is_known(worker) && gain_check_.allows_sharing(run_.out.now()) &&
                !dry_runs_.is_busy(worker, rounds_.next_step()) &&
                run_.step_times.retry_idle(worker, run_.out.now(), planner_input_,
-                                          run_.links.of(worker), plan_.step_seconds,
-                                          dry_runs_.can_calibrate(worker))) {
+                                          run_.links.of(worker), plan_.step_seconds, is_cheap)) {
       planner_input_.corrections = {};
       dry_runs_.allow_calibration(worker);
     }

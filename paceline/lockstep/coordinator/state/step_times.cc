@@ -10,8 +10,8 @@ namespace paceline::core::lockstep {
 namespace {
 
 // First pause of an idle worker, relative to the cost of its trial. It is short, because the first
-// measurement is the most likely one to be wrong, and dry runs delay nobody.
-constexpr double kPauseOverDryRuns = 8;
+// measurement is the most likely one to be wrong.
+constexpr double kPauseOverCheapTrial = 8;
 
 }  // namespace
 
@@ -187,7 +187,7 @@ void StepTimes::takes_part(WorkerId member) {
 }
 
 bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
-                           double run_step, bool has_dry_runs) {
+                           double run_step, bool is_cheap) {
   Record& record = records_.at(member);
   if (!record.out_since) record.out_since = now;
   if (of(member) && record.trial.steps > 0) record.trial.steps = kTrialSteps;  // Its trial is over.
@@ -198,7 +198,7 @@ bool StepTimes::retry_idle(WorkerId member, Time now, const PlannerInput& planne
   const double cost = 3 * step + models * link.seconds(planner_input.float32_bytes);
   // The planner must see a time for some steps before it is forgotten.
   const double shortest = std::max(kLastingSeconds, static_cast<double>(kTrialSteps) * run_step);
-  const double factor = has_dry_runs ? kPauseOverDryRuns : kPauseOverCost;
+  const double factor = is_cheap ? kPauseOverCheapTrial : kPauseOverCost;
   const double pause = std::max(shortest, factor * cost) * (1U << record.failed_trials);
   if (to_seconds(now - *record.out_since) < pause) return false;
   record.trial = {};

@@ -43,9 +43,10 @@ class StepTimes {
   double warm_up_seconds() const;  // Returns the largest excess of a worker's first step.
 
   // Call one of these on each tick. Returns true if the worker's times are forgotten, for a new
-  // trial. `run_step` is the time of the run's present steps, in seconds.
+  // trial. `run_step` is the time of the run's present steps, in seconds. A cheap trial comes
+  // sooner.
   bool retry_idle(WorkerId member, Time now, const PlannerInput& planner_input, Link link,
-                  double run_step, bool has_dry_runs);
+                  double run_step, bool is_cheap);
   void takes_part(WorkerId member);
 
  private:
