@@ -13,7 +13,7 @@ struct Ballot {
 };
 
 // Returns the tally for a Commit. It does not depend on the order of the ballots, and it is valid
-// on the wire if they are. Without weight a worker votes only on the seeds and on the schedulers'
+// on the wire if they are. Without weight a worker votes only on the seeds and on the schedule's
 // value.
 protocol::Tally tally(std::span<const Ballot> ballots);
 

@@ -38,13 +38,12 @@ TEST(Votes, SeedsGoByCertaintyThenCount) {
   EXPECT_EQ(in_both_orders({{known}, {many}}), Tally{known});
 }
 
-TEST(Votes, TheMainWorkersSchedulerValueCountsOnlyWithoutAnotherOne) {
-  using protocol::ValueSource;
-  const Vote of_main{.scheduler_source = ValueSource::Main, .scheduler_value = 9};
-  const Vote low{.scheduler_source = ValueSource::Other, .scheduler_value = 0.25};
-  const Vote high{.scheduler_source = ValueSource::Other, .scheduler_value = 0.5};
-  EXPECT_EQ(in_both_orders({{of_main, 1}, {Vote{}, 1}}), Tally{of_main});
-  EXPECT_EQ(in_both_orders({{of_main, 1}, {low, 1}, {high, 0}}), Tally{high});
+TEST(Votes, TheScheduleValueWithTheHighestPriorityWins) {
+  const Vote minor{.schedule_priority = 1, .schedule_value = 9};
+  const Vote low{.schedule_priority = 2, .schedule_value = 0.25};
+  const Vote high{.schedule_priority = 2, .schedule_value = 0.5};
+  EXPECT_EQ(in_both_orders({{minor, 1}, {Vote{}, 1}}), Tally{minor});
+  EXPECT_EQ(in_both_orders({{minor, 1}, {low, 1}, {high, 0}}), Tally{high});
 }
 
 }  // namespace votes_test

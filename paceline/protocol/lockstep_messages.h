@@ -345,9 +345,6 @@ struct Skips {
 // How well a worker knows the number of seeds that it votes for.
 enum class Certainty : std::uint8_t { None, Counted, Known };
 
-// The worker whose learning-rate schedulers have got a value: none, the main worker or another one.
-enum class ValueSource : std::uint8_t { None, Main, Other };
-
 // A script sends a vote with each vector, so that all scripts of a step decide alike. All votes
 // have the same size on the wire.
 struct Vote {
@@ -356,8 +353,8 @@ struct Vote {
   bool needs_resend = false;              // The gradient needs one more exchange than usual.
   Certainty certainty = Certainty::None;  // Of `seeds`.
   double seeds = 0;  // Number of seeds that other loaders have drawn. It decides the next shuffle.
-  ValueSource scheduler_source = ValueSource::None;
-  double scheduler_value = 0;  // Sum of the magnitudes that the script has given its schedulers.
+  double schedule_priority = 0;  // The highest one wins. With 0 the script has no such value.
+  double schedule_value = 0;     // A learning rate, or the sum of what the schedulers have got.
   bool operator==(const Vote&) const = default;
 };
 

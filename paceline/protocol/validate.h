@@ -63,9 +63,6 @@ inline std::string_view validate(const PartRule& rule) {
 inline std::string_view validate(Certainty certainty) {
   return require(certainty <= Certainty::Known, "an unknown certainty");
 }
-inline std::string_view validate(ValueSource source) {
-  return require(source <= ValueSource::Other, "an unknown source of a value");
-}
 inline std::string_view validate(ExitCode code) {
   return require(!to_string(code).empty(), "an unknown exit code");
 }
@@ -282,7 +279,8 @@ inline std::string_view validate(const BucketFormat& format) {
 }
 inline std::string_view validate(const Vote& vote) {
   return require(vote.skips.earlier < 128 && vote.seeds >= 0 &&
-                     vote.seeds <= static_cast<double>(kMaxSteps) && vote.scheduler_value >= 0,
+                     vote.seeds <= static_cast<double>(kMaxSteps) && vote.schedule_priority >= 0 &&
+                     vote.schedule_value >= 0,
                  "a vote out of range");
 }
 inline std::string_view validate(const Bucket& bucket) {

@@ -182,13 +182,6 @@ class Certainty(enum.IntEnum):
 
     KNOWN = 2
 
-class ValueSource(enum.IntEnum):
-    NONE = 0
-
-    MAIN = 1
-
-    OTHER = 2
-
 class Effect(enum.IntEnum):
     """What a finding means for the run."""
 

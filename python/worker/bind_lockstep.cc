@@ -87,10 +87,6 @@ void bind_enums(nb::module_& module) {
       .value("NONE", protocol::Certainty::None)
       .value("COUNTED", protocol::Certainty::Counted)
       .value("KNOWN", protocol::Certainty::Known);
-  nb::enum_<protocol::ValueSource>(module, "ValueSource", nb::is_arithmetic())
-      .value("NONE", protocol::ValueSource::None)
-      .value("MAIN", protocol::ValueSource::Main)
-      .value("OTHER", protocol::ValueSource::Other);
   nb::enum_<Effect>(module, "Effect", nb::is_arithmetic(), "What a finding means for the run.")
       .value("NOTE", Effect::Note, "The run shows the text once.")
       .value("WAITS", Effect::Waits,

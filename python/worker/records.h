@@ -37,7 +37,7 @@ PACELINE_RECORD(protocol::PartRule, "paceline._base.backend.PartRule") {
 }
 
 PACELINE_RECORD(protocol::Vote, "paceline._base.backend.Vote") {
-  auto& [skips, vetoes_repeat, needs_resend, certainty, seeds, source, value] = record;
+  auto& [skips, vetoes_repeat, needs_resend, certainty, seeds, priority, value] = record;
   auto& [backward, update, earlier] = skips;
   field("skips_backward", backward);
   field("skips_update", update);
@@ -46,8 +46,8 @@ PACELINE_RECORD(protocol::Vote, "paceline._base.backend.Vote") {
   field("needs_resend", needs_resend);
   field("certainty", certainty);
   field("seeds", seeds);
-  field("scheduler_source", source);
-  field("scheduler_value", value);
+  field("schedule_priority", priority);
+  field("schedule_value", value);
 }
 
 PACELINE_RECORD(protocol::Tally, "paceline._base.backend.Tally") {

@@ -46,10 +46,10 @@ def tally(ballots):
     votes = [vote for weight, vote in ballots if weight] or [Vote()]
     skips_differ = len({vote[:3] for vote in votes}) > 1
     certainty, seeds = max((vote.certainty, vote.seeds) for _, vote in ballots)
-    source, value = max((vote.scheduler_source, vote.scheduler_value) for _, vote in ballots)
+    priority, value = max((vote.schedule_priority, vote.schedule_value) for _, vote in ballots)
     vetoes, resends = any(vote.vetoes_repeat for vote in votes), any(vote.needs_resend for vote in votes)
     return Tally(
-        Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, source, value),
+        Vote(*(Vote() if skips_differ else votes[0])[:3], vetoes, resends, certainty, seeds, priority, value),
         skips_differ,
     )
 

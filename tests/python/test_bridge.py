@@ -35,7 +35,6 @@ def test_the_stubs_are_up_to_date(tmp_path):
         (_worker.Effect, "protocol/lockstep_messages.h", "Effect"),
         (_worker.MergeKind, "lockstep/worker/merger.h", "Kind"),
         (_worker.Outcome, "lockstep/worker/gradient_stepper.h", "Outcome"),
-        (_worker.ValueSource, "protocol/lockstep_messages.h", "ValueSource"),
     ],
 )
 def test_each_value_of_an_enum_is_bound(bound, header, name):

@@ -64,7 +64,8 @@ def test_a_resume_explains_itself_to_an_undeclared_loop(caplog, is_resumed, may_
         assert caplog.text.count(words) == (is_resumed and may_count)
 
 
-def test_a_worker_that_counts_from_0_again_applies_the_rates_of_the_others():
+@pytest.mark.parametrize("missed", [0, 3], ids=["main_decays_alone", "late_worker"])
+def test_all_workers_apply_the_rates_of_the_script_with_the_most_steps(missed):
     def script(session):
         torch.manual_seed(0)
         model, loader = nn.Linear(4, 1), DataLoader(rows(48), 8)
@@ -73,14 +74,17 @@ def test_a_worker_that_counts_from_0_again_applies_the_rates_of_the_others():
             session.add(model, optimizer)
             LoaderLoop(session, loader, 1)
         for count, inputs in enumerate(loader, 1):
-            optimizer.param_groups[0]["lr"], optimizer.param_groups[1]["lr"] = 0.1 / count, 0.3 / count
+            decay = count if missed or not session or session.setup.settings.is_main_now else 1
+            optimizer.param_groups[0]["lr"], optimizer.param_groups[1]["lr"] = 0.1 / decay, 0.3 / decay
             optimizer.zero_grad()
             model(inputs).square().mean().backward()
             optimizer.step()
         return model.state_dict()
 
-    for weights in FakeRun(lambda step: [8] if step < 3 else [5, 3]).train(script, 2):
+    run = FakeRun(lambda step: [8] if step < missed else [5, 3])
+    for weights in run.train(script, 2):
         torch.testing.assert_close(weights, script(None))
+    assert (Effect.UNCHECKED, "own_rate") in run.findings
 
 
 @pytest.mark.parametrize("knows_batch", [True, False])

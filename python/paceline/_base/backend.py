@@ -16,7 +16,6 @@ import torch
 from paceline._worker import AuditResult as AuditResult
 from paceline._worker import Certainty as Certainty
 from paceline._worker import Effect as Effect
-from paceline._worker import ValueSource as ValueSource
 
 ENDLESS = 2**36  # Length of the only epoch of a script without a loader.
 TRAINING_OVER = 2**63  # The run's epoch after its last step.
@@ -143,8 +142,8 @@ class Vote(NamedTuple):
     needs_resend: bool = False
     certainty: int = Certainty.NONE
     seeds: float = 0
-    scheduler_source: int = ValueSource.NONE
-    scheduler_value: float = 0
+    schedule_priority: float = 0
+    schedule_value: float = 0
 
 
 class Tally(NamedTuple):

@@ -21,7 +21,7 @@ import torch
 
 from paceline import _compat
 from paceline._base import transfers
-from paceline._base.backend import Assignment, Exchange, Rerouted, TensorViews, ValueSource, Vote
+from paceline._base.backend import Assignment, Exchange, Rerouted, TensorViews, Vote
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel
 from paceline._step.memory import Accumulator
@@ -42,10 +42,10 @@ def _dense(gradients: Sequence[torch.Tensor | None]) -> list[torch.Tensor | None
     return [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
 
 
-class SchedulerBallot(NamedTuple):
-    """The part of a `Vote` that compares the values of the workers' schedulers."""
+class ScheduleBallot(NamedTuple):
+    """The part of a `Vote` that compares learning-rate schedules. The highest priority wins, and 0 abstains."""
 
-    source: int = ValueSource.NONE
+    priority: float = 0.0
     value: float = 0.0
 
 
@@ -112,7 +112,7 @@ class GradientAverager:
     loss
         Loss that is sent in the header, and its mean after the exchange.
     ballot, tallied
-        This worker's vote on the values that its schedulers got, and the result (see `SchedulerWatch`).
+        This worker's vote on the learning-rate schedule, and the result (see `SchedulerWatch` and `SharedRate`).
     is_audit_only
         Whether this worker sends its gradients without weight, because they only serve an audit.
     on_backward
@@ -153,7 +153,7 @@ class GradientAverager:
         self.on_backward: Callable[[bool], None] | None = None
         self.on_gradient: Callable[[int], None] | None = None
         self.loss = StepLoss()
-        self.ballot = self.tallied = SchedulerBallot()
+        self.ballot = self.tallied = ScheduleBallot()
         self.deferred = self.backward_passes = 0
         self.is_pending = self.is_void = self._has_had_backward = False
         # `_fingerprints` at the end of a backward pass without an exchange.
@@ -224,7 +224,7 @@ class GradientAverager:
         self._was_kept.clear()
         self._unsent = len(self._model.buckets)
         self.factor, self.accumulator, self.vote, self.loss = 1.0, None, None, StepLoss()
-        self.ballot = self.tallied = SchedulerBallot()
+        self.ballot = self.tallied = ScheduleBallot()
         self.is_audit_only, self.on_backward, self.on_gradient = False, None, None
         self.deferred = self.backward_passes = 0
         self.is_pending, self.is_void, self._pending = False, is_void, {}
@@ -351,8 +351,8 @@ class GradientAverager:
         header = torch.frombuffer(array.array("f", [*flags, float(self.loss)]), dtype=torch.float32)
         exchange.vector[: len(header)].copy_(header, non_blocking=True)
         vote = self.vote.cast(self.backward_passes) if self.vote else Vote()
-        source, value = self.ballot
-        exchange.vote(vote._replace(needs_resend=self._needs_resend, scheduler_source=source, scheduler_value=value))
+        priority, value = self.ballot
+        exchange.vote(vote._replace(needs_resend=self._needs_resend, schedule_priority=priority, schedule_value=value))
         exchange.ready(0, float(self._sent_weight))
         return _Sent(gradients, buffers, own_buffers)
 
@@ -389,7 +389,7 @@ class GradientAverager:
             return
         *flags, loss = exchange.vector[: len(model.names) + 1].tolist()
         self.loss.replace(loss)
-        self.tallied = SchedulerBallot(tally.result.scheduler_source, tally.result.scheduler_value)
+        self.tallied = ScheduleBallot(tally.result.schedule_priority, tally.result.schedule_value)
         if self.vote:
             self.vote.follow(tally, self.backward_passes)
             self.is_void = self.vote.must_repeat

@@ -36,7 +36,7 @@ class OpenPhase:
         noise = NoiseWatch(setup, backend, replica)
         self.auditor = Auditor(setup, backend, replica, self.gradients, cursor, noise)
         self.losses = LossWeigher(setup, backend, lambda: self.watchers)
-        self.shared_rate = SharedRate(setup, replica, self.gradients)
+        self.shared_rate = SharedRate(setup, backend, replica, self.gradients, counters)
         self.watchers: list[Watcher] = [
             counters,
             SkipWatch(backend),

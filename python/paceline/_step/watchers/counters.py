@@ -85,6 +85,11 @@ class CounterWatch(Watcher):
         if setup.settings.policy and self._may_count and setup.settings.is_main_now:
             backend.report(Effect.NOTE, "own_count", _policy_warning())
 
+    @property
+    def steps_made(self) -> int:
+        """Number of steps in which this script has taken part, in all its trainings."""
+        return self._shifts.steps_made
+
     # ---- the script ----
 
     def on_should_step(self) -> None:

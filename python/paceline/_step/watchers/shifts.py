@@ -30,6 +30,7 @@ class Shifts:
         self.seen: set[Shift] = set()
         # The script's first shift. It outlasts a training, as a count may.
         self.first: Shift | None = earlier.first if earlier else None
+        self.steps_made: int = earlier.steps_made if earlier else 0  # Steps in which this script has taken part.
         # Windows of an audit since the last step. They stand for the steps that the run has made meanwhile.
         self.dry_runs = 0
         self.has_made_dry_run = False
@@ -96,6 +97,7 @@ class Shifts:
             self._add(Shift.REPEAT)
         elif step.window.counts:
             self._next_step += 1
+            self.steps_made += 1
 
     def _add(self, shift: Shift) -> None:
         self.seen.add(shift)

@@ -19,12 +19,12 @@ from torch.optim.lr_scheduler import ReduceLROnPlateau
 
 from paceline import _compat, _patches
 from paceline._base import advice
-from paceline._base.backend import Backend, ValueSource, report_unchecked
+from paceline._base.backend import Backend, report_unchecked
 from paceline._base.process import logger
 from paceline._data.order import Order
 from paceline._state.replica import EpochLoss, Replica
 from paceline._step import telemetry
-from paceline._step.gradients import GradientAverager, SchedulerBallot
+from paceline._step.gradients import GradientAverager, ScheduleBallot
 from paceline._step.step import Step
 from paceline._step.step_loss import StepLoss
 from paceline._step.watchers.watcher import Watcher
@@ -212,15 +212,16 @@ class SchedulerWatch(Watcher):
         self._has_followed_suspect = bool(self._suspect)
         if self._open:
             total = sum(value for _, value in self._open)
-            source = ValueSource.MAIN if session.setup.settings.is_main_now else ValueSource.OTHER
-            session.gradients.ballot = SchedulerBallot(source, total if total < _MAX_BALLOT else _MAX_BALLOT)
+            # Another worker's value wins over the main worker's, so the main worker can compare the two.
+            priority = 1 if session.setup.settings.is_main_now else 2
+            session.gradients.ballot = ScheduleBallot(priority, total if total < _MAX_BALLOT else _MAX_BALLOT)
         if self._open and assignment.mode in ("local", "pushed"):  # These steps have no votes.
             self._report_uncompared()
 
     def end_window(self, step: Step) -> None:
         own, tallied = self._session.gradients.ballot, self._session.gradients.tallied
-        if self._open and own.source and tallied.source:
-            if own.source != tallied.source:  # Otherwise the result may be this worker's own ballot.
+        if self._open and own.priority and tallied.priority:
+            if own.priority != tallied.priority:  # Otherwise the result may be this worker's own ballot.
                 self._has_compared = True
             names = " and ".join(sorted({name for name, _ in self._open}))
             if names not in self._named and not math.isclose(own.value, tallied.value, rel_tol=_TOLERANCE):
