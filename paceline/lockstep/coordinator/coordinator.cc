@@ -199,6 +199,7 @@ void Coordinator::enroll(WorkerId worker, const protocol::Enroll& script) {
   }
   note_profile(run_.metrics.for_alerts(), run_.out, worker, script.profile, script_->profile);
   training_->members().enroll(worker, script);
+  training_->scheduler().note_newcomer();
   if (decisions_) run_.out.send(node, protocol::Decisions{}, decisions_);
 }
 

@@ -106,7 +106,7 @@ double Estimator::overhead(const Candidate& worker, Traffic traffic) const {
   return measured_or(traffic, measured_or(Traffic::Gradients, 0) + encoding);
 }
 
-double Estimator::exact_exchange(const Plan& plan) const {
+double Estimator::lossless_exchange(const Plan& plan) const {
   const Candidates workers = members(plan);
   double copies = 0;
   for (const Candidate& worker : workers)

@@ -12,7 +12,7 @@ constexpr std::size_t kStepsRemembered = 5 * kTrialSteps;
 
 }  // namespace
 
-// One slow step may be an accident, such as a stall or a validation, so it does not count.
+// One slow step may be an accident, such as a stall, so it does not count.
 double GainCheck::shared_seconds() const {
   const double sum = std::accumulate(shared_.begin(), shared_.end(), 0.0);
   return (sum - std::ranges::max(shared_)) / static_cast<double>(shared_.size() - 1);
@@ -64,6 +64,12 @@ void GainCheck::restart(Time now, double cost) {
   whole_steps_ = 0;
   is_comparing_ = false;
   since_ = now;
+}
+
+void GainCheck::forget_losses() {
+  shares_from_ = {};
+  pause_ = 0;
+  timed_.reset();
 }
 
 // The first steps of a run are slow for many reasons. So if the cost model ends the first try, it

@@ -22,7 +22,7 @@ struct TimedSteps {
 // fastest worker makes a few whole steps, and the workers then share a few. The faster way stays.
 //
 // The run tries the other way again after a pause. Each pause is twice as long as the one before,
-// and many times as long as the try costs. So all tries together take at most 2% of a long run.
+// and many times as long as the try costs. So the tries hardly matter in a long run.
 //
 // The class has no clock, and knows nothing about workers. All numbers are in seconds.
 class GainCheck {
@@ -41,6 +41,7 @@ class GainCheck {
   void begin_together() { is_first_try_ = true; }  // The run shares from its first step on.
   void restart(Time now, double cost);  // Other workers train from now on, which has this cost.
   void stop_sharing(Time now);  // The planner has chosen one worker, although more are there.
+  void forget_losses();         // A worker has joined, or a link is faster, so a new try may pay.
 
   bool allows_sharing(Time now) const { return now >= shares_from_; }
   std::optional<TimedSteps> timed() const { return timed_; }  // Null unless sharing was slower.

@@ -62,6 +62,14 @@ TEST_F(Gain, SlowFirstStepsDoNotEndTheSharing) {
   EXPECT_EQ(whole_steps, 3);
 }
 
+TEST_F(Gain, ANewWorkerEndsThePause) {
+  train(100, 1.3);
+  ASSERT_FALSE(shares);
+  check.forget_losses();
+  EXPECT_TRUE(check.allows_sharing(now));
+  EXPECT_FALSE(check.timed());
+}
+
 TEST_F(Gain, AnEstimateThatIsFarTooHighIsTimedInTheEnd) {
   alone = {.estimated = 3};
   train(200, 1.2);

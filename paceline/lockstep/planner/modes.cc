@@ -65,7 +65,7 @@ std::string split_text(const Estimator& estimator, const Plan& plan, double step
   const std::string why =
       estimator.input.user.merges || estimator.input.user.forces_sharing
           ? "as you have asked"
-          : cat("because an exchange takes ", time_text(estimator.exact_exchange(plan)),
+          : cat("because an exchange takes ", time_text(estimator.lossless_exchange(plan)),
                 " beside a step of ", time_text(step));
   const sync::Batching& batch = estimator.input.batch;
   const bool keeps_batches = batch.grain > 1 && batch.multiple % batch.grain == 0;
@@ -80,14 +80,15 @@ class GradientModel final : public CostModel {
  public:
   using CostModel::CostModel;
 
-  std::optional<Plan> exact(std::span<const Candidate> workers, Participation participation) const {
+  std::optional<Plan> synchronous_plan(std::span<const Candidate> workers,
+                                       Participation participation) const {
     Plan plan{.mode = Mode::Synchronous, .encoding = input_.lossless()};
     if (!split(plan, workers, participation, Traffic::Gradients)) return std::nullopt;
     return with_old_sizes(std::move(plan));
   }
 
   std::vector<Plan> plans(std::span<const Candidate> workers) const override {
-    const std::optional<Plan> plan = exact(workers, estimator_.participation);
+    const std::optional<Plan> plan = synchronous_plan(workers, estimator_.participation);
     return plan ? std::vector{*plan} : std::vector<Plan>();
   }
 
@@ -197,7 +198,7 @@ class AloneModel final : public CostModel {
     if (estimator_.all.size() == 1) return "no other worker is there";
     if (input_.is_indivisible()) return "its batch cannot be divided";
     const GradientModel gradients(estimator_);
-    const auto plan = gradients.exact(estimator_.all, Participation::Useful);
+    const auto plan = gradients.synchronous_plan(estimator_.all, Participation::Useful);
     const auto is_nearly_all = [&](const auto& share) { return 12 * share.second > 11 * units_; };
     if (!plan || std::ranges::any_of(plan->shares, is_nearly_all)) return small_part_text(trainer);
     if (gradients.compute(*plan) * kMinGain > estimator_.alone)
@@ -207,7 +208,7 @@ class AloneModel final : public CostModel {
     if (step * kMinGain < estimator_.alone)
       return cat(cost_text(step + gradients.upkeep(*plan)),
                  "; --split-batches on uses all workers");
-    return cat("an exchange takes ", time_text(estimator_.exact_exchange(*plan)),
+    return cat("an exchange takes ", time_text(estimator_.lossless_exchange(*plan)),
                " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle,
                ". Or try --merge, which sends less, but changes the result");
   }

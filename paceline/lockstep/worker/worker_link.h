@@ -14,7 +14,7 @@ namespace paceline::core::lockstep {
 //
 // Invariants:
 //   (1) no message crosses from one link to the next, or from an old phase to a new one;
-//   (2) each new link gets the script's findings, decisions and newest costs again;
+//   (2) each new link gets the script's findings and decisions again;
 //   (3) the worker stops once.
 class WorkerLink {
  public:

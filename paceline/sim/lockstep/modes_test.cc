@@ -80,7 +80,7 @@ struct Modes : ::testing::TestWithParam<std::uint32_t> {
     setup.cluster.speeds.assign(GetParam(), {.step = milliseconds(1000) * GetParam()});
     setup.cluster.hosts.assign(GetParam(), {.link = LinkOptions{milliseconds(1), 10'000}});
     setup.run.quorum.machines = GetParam();
-    setup.run.must_split = true;  // The time budget must not overrule the settings.
+    setup.run.must_split = true;  // The planner must not overrule the settings.
   }
 
   // Trains with the first setting, the second one, and the first one again.

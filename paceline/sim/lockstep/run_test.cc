@@ -322,6 +322,15 @@ TEST(Lockstep, TrainsAloneIfTheMeasuredSpeedupStaysBelowOne) {
       << outcome.stats.lockstep->reason;
 }
 
+// A validation inside the main script's loop looks like such a stall.
+TEST(Lockstep, PausesThatOneWorkerWouldHaveTooDoNotEndTheSharing) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.program.steps = 900;
+  setup.run.takes_over = false;
+  setup.cluster.speeds[0].stalls = {seconds(1), seconds(3)};
+  EXPECT_EQ(run(setup).stats.lockstep->reason.find("2 workers split each batch"), 0U);
+}
+
 TEST(Lockstep, SharesFollowTheSpeeds) {
   lockstep::Setup setup = with_slowdowns({1, 1});
   setup.cluster.speeds[1].slow = {{.factor = 3, .from = seconds(5), .until = seconds(1000)}};

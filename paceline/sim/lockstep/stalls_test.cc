@@ -157,7 +157,7 @@ TEST(Collectives, TheRunReturnsToThemAfterStallsHangsAndFailures) {
   EXPECT_LT(faulty.stats.lockstep->collective_exchanges, 2400U);
 }
 
-// The run has its time budget.
+// The run has the default planner.
 lockstep::Setup forming_in(Duration forming) {
   lockstep::Setup setup = equal(3);
   setup.run.forces_sharing = false;
@@ -173,7 +173,7 @@ TEST(Collectives, TheRunTrainsWhileAGroupFormsOrFailsTo) {
   EXPECT_GT(slow.stats.lockstep->collective_exchanges, 150U);
   lockstep::Setup never = forming_in(seconds(1000));
   EXPECT_LT(run_exactly(never).seconds, at_once + 0.5);
-  never.run.forces_sharing = true;  // Without a budget, the run waits for its first group.
+  never.run.forces_sharing = true;  // Then the run waits for its first group.
   const Outcome forced = run_exactly(never);
   EXPECT_NEAR(forced.seconds, at_once + 30, 2);
   EXPECT_EQ(forced.stats.lockstep->collective_exchanges, 0U);

@@ -5,7 +5,6 @@ The cursor hands out these windows. `watchers/audit.py` measures them.
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import itertools
 import math
@@ -23,6 +22,7 @@ from paceline._base.backend import (
     PartRule,
     Projection,
 )
+from paceline._base.process import logger
 from paceline._data import contrast
 from paceline._data.division import Iteration
 from paceline._data.order import Order
@@ -256,10 +256,12 @@ class AuditWindows:
             batches = audited.candidates
             if audited.number and setup.reader and setup.division.batch_size:
                 # The survey only makes the audit more sensitive. If it fails, the batches keep their order.
-                with contextlib.suppress(Exception):
+                try:
                     indices = list(itertools.islice(itertools.chain(*batches), contrast.MAX_SAMPLES))
                     traits = watchdog.load(setup.reader.survey, indices)
                     batches = contrast.arrange(batches, traits, self._group(), audited.number)
+                except Exception as error:
+                    logger.info("paceline: the survey of the samples for an audit has failed: %r", error)
             audited.batches = batches[: setup.division.accumulation]
         return audited.batches
 

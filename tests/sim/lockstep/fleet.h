@@ -30,7 +30,7 @@ class FleetCheck {
   Outcome run(const Setup& fleet, const SimOptions& options = {});
 
   // A run that always trained alone would keep that guarantee. So 30% of the fleets must have 100
-  // steps and a fixed exact plan that is 1.3 times as fast as their fastest host. There,
+  // steps and a fixed plan that is 1.3 times as fast as their fastest host. There,
   // synchronous steps must reach a median of 0.9 of that plan's speed.
   bool has_gained() const;
   std::string summary() const;

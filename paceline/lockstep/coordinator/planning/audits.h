@@ -46,6 +46,7 @@ class Audits {
   bool order_last(const Plan& next);
   // Call it for each round of the plan. Null: the workers get their usual shares.
   std::optional<AuditStep> next_round(std::uint64_t step, bool is_at_barrier);
+  std::optional<WorkerId> fastest(const Plan& plan) const;  // Null if none holds a whole batch.
   // Returns a step that the fastest worker makes whole, or null if no worker can.
   std::optional<AuditStep> whole_step() const;
   void note_shared(std::uint64_t begin, std::uint64_t end);  // The plan has got these steps.
@@ -64,7 +65,6 @@ class Audits {
   bool is_scheduled(std::uint64_t step) const;
   bool needs_whole_step(const Plan& plan) const;
   bool can_step_without(WorkerId trainer, double slowdown) const;
-  std::optional<WorkerId> fastest(const Plan& plan) const;
   AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
   AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
   void begin(AuditTeam team, std::uint64_t step);

@@ -35,6 +35,14 @@ protocol::PartRule tightened(protocol::PartRule rule, const protocol::Finding& f
   return rule;
 }
 
+// Returns the seconds that a script has spent far beyond its usual time, as for a validation.
+double extra_seconds(const Candidate& worker, const ClosedRound& closed) {
+  if (!worker.time || !closed.parts.contains(worker.id)) return 0;
+  const double usual = worker.time->of(closed.parts.at(worker.id));
+  const double own = closed.own_seconds.at(worker.id);
+  return own > kFarSlower / 2 * usual ? std::min(own, closed.seconds) - usual : 0;
+}
+
 bool gains_from_broadcast(const Plan& plan, const Candidate& worker) {
   return plan.shares.contains(worker.id) && worker.has_base && !worker.has_weights;
 }
@@ -56,9 +64,12 @@ void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
 }
 
 void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
+  const double before = run_.links.of(worker).seconds_per_byte;
   const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
   if (!has_changed || (plan_.shares.size() > 1 && !plan_.shares.contains(worker))) return;
   planner_input_.corrections = {};
+  // A probe on a busy link may be off by a half, so only a large change ends a pause.
+  if (kFarSlower * run_.links.of(worker).seconds_per_byte < before) gain_check_.forget_losses();
 }
 
 // A slow exchange does not show which link has caused it. So this lowers the estimates of all
@@ -113,7 +124,11 @@ void Scheduler::check_gain(const ClosedRound& closed, std::span<const Candidate>
   }
   const bool is_typical =
       !closed.is_audit && !closed.has_new_sizes && !planner_input_.backends.is_forming;
-  gain_check_.record(run_.out.now(), closed.seconds, is_typical, alone);
+  // The worker that would train alone would have its validations and its stalls then too.
+  const auto fastest = std::ranges::find(
+      workers, audits_.fastest(plan_).value_or(run_.roster.main()), &Candidate::id);
+  const double extra = is_typical && fastest != workers.end() ? extra_seconds(*fastest, closed) : 0;
+  gain_check_.record(run_.out.now(), closed.seconds - extra, is_typical, alone);
 }
 
 void Scheduler::learn(const ClosedRound& closed) {

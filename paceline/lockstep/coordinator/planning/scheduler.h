@@ -53,6 +53,7 @@ class Scheduler {
   void learn(const ClosedRound& closed);
   void renew_trials();  // Call it on each tick.
 
+  void note_newcomer() { gain_check_.forget_losses(); }
   void drop(WorkerId worker);  // The worker loses its rounds.
   void remove(WorkerId member, std::optional<Failure> failure);
   void expel(WorkerId member, FailureCause cause, const protocol::Expelled& message);

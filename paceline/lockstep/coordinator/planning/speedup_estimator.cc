@@ -56,10 +56,10 @@ void SpeedupEstimator::update(const PlannerInput& input, std::span<const Candida
   if (has_trained && main->time && steps > 0) {
     // Short batches, long samples and work inside a step would change the time alone too.
     const double usual = steps * main->time->fixed + main->time->per_sample * real(part->second);
-    const double excess = closed.main_seconds - usual;
+    const double excess = closed.own_seconds.at(main->id) - usual;
     alone += excess * (excess < 0 ? alone / usual : closed.has_new_sizes ? 0 : main_speed_);
   } else if (has_trained && !whole && part->second == input.batch.samples) {
-    alone = closed.main_seconds;  // The first step includes the warm-up.
+    alone = closed.own_seconds.at(main->id);  // The first step includes the warm-up.
   } else if (!whole) {
     return publish();  // The steps count once a worker is measured.
   }

@@ -28,8 +28,9 @@ struct Estimate : ::testing::Test {
     for (int i = 0; i < steps; ++i) {
       wait(seconds(1));
       run.progress.move_to({.trained = {{0, 12 * ++step}}}, run.out.now());
-      estimator.update({.batch = {12}}, workers,
-                       {.parts = {{kMain, 6}, {kSecond, 6}}, .main_seconds = own_seconds});
+      estimator.update(
+          {.batch = {12}}, workers,
+          {.parts = {{kMain, 6}, {kSecond, 6}}, .own_seconds = {{kMain, own_seconds}}});
     }
   }
 

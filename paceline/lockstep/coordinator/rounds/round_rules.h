@@ -24,7 +24,7 @@ struct ClosedRound {
   DriftCheck::Comparison comparison = {};
   bool is_finite = true;  // False if a worker has reported a norm or a weight that is not.
   double seconds = 0;  // From its assignment, or from the end of the round before, until its end.
-  double main_seconds = 0;     // The main script's time for its steps, without waiting.
+  std::map<WorkerId, double> own_seconds = {};  // Each script's time for `parts`, without waiting.
   bool is_timed = true;        // False if it was aborted, or if its step may be short.
   bool has_new_sizes = false;  // A script may have compiled in it.
 };

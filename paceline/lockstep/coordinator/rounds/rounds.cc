@@ -290,7 +290,7 @@ ClosedRound Rounds::close(Round& round) {
   for (const auto& [worker, share] : round.shares) {
     closed.is_timed &= share.is_timed;
     if (share.state != Round::State::Finished) continue;
-    if (worker == run_.roster.main()) closed.main_seconds = share.seconds;
+    closed.own_seconds[worker] = share.seconds;
     std::uint64_t& positions = closed.parts[worker];
     for (const protocol::Part& part : share.parts) positions += part.range.count;
     gradients.push_back({worker, share.evidence.norm});
