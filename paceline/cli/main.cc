@@ -408,8 +408,8 @@ int main(int argc, char** argv) {
       {"demo",
        "paceline demo",
        "Compares the policies and a gradient code on this machine. Four workers with emulated "
-       "speeds train a small C++ model under BSP, ASP, SSP, DynamicSSP, ElasticBSP, and a low-rank "
-       "code with faults. It takes less than a minute.",
+       "speeds train a small C++ model under BSP, ASP, SSP, DynamicSSP, ElasticBSP, and a gradient "
+       "code with the low-rank codec and faults. It takes less than a minute.",
        {{"--data DIR", "Folder of Fashion-MNIST, or `generated` (Debian's package if installed)",
          &demo.data},
         {"--images N", "Number of training images (12800)", &demo.images},

@@ -57,6 +57,13 @@ Result<WorkerParts> with_valid_partitions(WorkerParts parts) {
 
 }  // namespace
 
+WorkerParts with_sizes_in_inputs(WorkerParts parts) {
+  if (parts.partitions.sizes.size() < 2) return parts;
+  parts.inputs += parts.inputs.empty() ? "partition sizes" : "; partition sizes";
+  for (const std::uint64_t size : parts.partitions.sizes) parts.inputs += cat(" ", size);
+  return parts;
+}
+
 int run_worker_program(int argc, char** argv, const WorkerProgram& program) {
   os::keep_freed_memory();  // Each step asks for the same large blocks, and fresh pages are slow.
   const std::vector<std::string> words(argv + 1, argv + argc);

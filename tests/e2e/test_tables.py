@@ -175,6 +175,17 @@ def test_machines_with_their_own_partitions_train_as_one_machine_and_wrong_folde
     pd.testing.assert_frame_equal(predictions("t.csv", "--probabilities"), alone, atol=1e-4)
 
 
+def test_the_training_loss_does_not_depend_on_the_groups():
+    """The small file has the rare class, and so a far higher loss."""
+    table = pd.DataFrame(FEATURES, columns=["a", "b"]).assign(kind=["common"] * 170 + ["rare"] * 30)
+    table[:170].to_csv("large.csv", index=False)
+    table[170:].to_csv("small.csv", index=False)
+    paceline("partition", "large.csv", "small.csv", "--by-file", "--target", "kind", "--out", "all")
+    train = ["train", "--json", "--data", "all", "--hidden", "8", "--epochs", "50", "--set=train.patience=0"]
+    alone, shared = (json.loads(paceline(*train, "-np", count).stdout)["train_loss"] for count in "12")
+    assert shared == pytest.approx(alone, rel=0.05)
+
+
 @pytest.mark.parametrize("model", ["mlp", pytest.param("resnet20", marks=pytest.mark.full)])
 def test_a_folder_of_images_trains_and_predicts_files_and_arrays(model):
     rng = np.random.default_rng(0)

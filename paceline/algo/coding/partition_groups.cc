@@ -54,7 +54,8 @@ void add_teams(const Indices& held, const std::map<std::uint32_t, Indices>& by_h
 
 // Partitions with few holders choose first, and then large ones. A full team is preferred, because
 // a smaller one tolerates fewer stragglers. Of two short teams, the one with fewer holdings takes
-// the partition, so that the other can reinforce it.
+// the partition, so that the other can reinforce it. It also wins a tie, because it has fewer
+// chances to get any work.
 void deal_partitions(std::span<const std::uint64_t> sizes, std::size_t team_size,
                      std::vector<Team>& teams) {
   std::vector<std::vector<Team*>> holders(sizes.size());
@@ -68,7 +69,8 @@ void deal_partitions(std::span<const std::uint64_t> sizes, std::size_t team_size
   });
   const auto cost = [&](const Team* team) {
     const std::size_t lacking = team_size - std::min(team_size, team->group.workers.size());
-    return std::tuple(lacking, lacking > 0 ? team->held.size() : 0, team->samples);
+    return std::tuple(lacking, lacking > 0 ? team->held.size() : 0, team->samples,
+                      team->held.size());
   };
   for (const std::uint32_t partition : order) {
     if (holders[partition].empty()) continue;

@@ -48,6 +48,13 @@ TEST(PartitionGroups, SpanTheHosts) {
             (Groups{{{0}, {0}}, {{3}, {1}}}));
 }
 
+TEST(PartitionGroups, LeaveAHostItsOnlyPartition) {
+  const std::vector<std::uint64_t> sizes(3, 5);
+  const Lists holdings{{0, 1, 2}, {0, 1, 2}, {0, 1, 2}, {1}, {2}};
+  EXPECT_EQ(group_by_partitions(sizes, holdings, 0, {0, 0, 0, 1, 2}),
+            (Groups{{{0}, {0}}, {{3}, {1}}, {{4}, {2}}}));
+}
+
 TEST(PartitionGroups, LeaveOutAMissingPartitionAndANeedlessWorker) {
   EXPECT_EQ(groups_of({{0}, {0}, {}, {2, 3}}, 0), (Groups{{{0}, {0}}, {{3}, {2, 3}}}));
 }

@@ -660,7 +660,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   if (!progress.problem.empty()) return;
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease == nullptr || !lease->note_report(progress.step)) return;
-  metrics_.stepped(worker, progress);
+  metrics_.stepped(worker, progress, strategy_.partitions_of(worker), strategy_.holders().sizes());
   if (training_) training_->compression().reported(worker, progress);
   if (auto warning = slowdown_.take(out_.now(), worker, progress))
     out_.log(Level::Warning, std::move(*warning));

@@ -19,8 +19,7 @@ constexpr std::size_t kMaxProblem = 2000;  // bytes
 Metrics::Metrics(const CoordinatorOptions& options, Outbox& out)
     : options_(options),
       out_(out),
-      stats_(options.history.before.value_or(RunStats{.samples = {.budget = options.samples}})),
-      losses_(options.workers) {
+      stats_(options.history.before.value_or(RunStats{.samples = {.budget = options.samples}})) {
   stats_.phase = Phase::Starting;
   stats_.training = false;
   stats_.server_silence.clear();
@@ -112,14 +111,21 @@ std::string Metrics::last_problem(WorkerId id) const {
   return found == problems_.end() ? cat("see the log of worker ", id) : found->second;
 }
 
-void Metrics::stepped(WorkerId id, const protocol::Progress& progress) {
+void Metrics::stepped(WorkerId id, const protocol::Progress& progress,
+                      std::span<const std::uint32_t> partitions,
+                      std::span<const std::uint64_t> sizes) {
   const Duration took = duration_of(progress.compute_nanoseconds);
   WorkerStats& worker = stats_.workers[id.value];
   worker.compute = took;
   worker.busy += took;
   worker.loss = progress.loss;
-  losses_.note(id, static_cast<double>(progress.loss));
-  stats_.train_loss = losses_.value();
+  const auto loss = static_cast<double>(progress.loss);
+  worker_losses_.note(id.value, loss);
+  for (const std::uint32_t partition : partitions) {
+    if (partition >= sizes.size()) continue;  // A new coordinator may not know the sizes yet.
+    partition_losses_.note(partition, loss, static_cast<double>(sizes[partition]));
+  }
+  stats_.train_loss = (partitions.empty() ? worker_losses_ : partition_losses_).value();
   if (!stats_.model.first_loss) stats_.model.first_loss = stats_.train_loss;
   stats_.model.peak_loss = std::max(stats_.model.peak_loss, stats_.train_loss);
 }
@@ -173,7 +179,7 @@ void Metrics::left(WorkerId id, bool others_stay) {
   end_stall(id);
   waits_since_[id.value].reset();
   stats_.workers[id.value].state = WorkerStats::State::Out;
-  if (others_stay) losses_.forget(id);
+  if (others_stay) worker_losses_.forget(id.value);
 }
 
 // ---- decisions ----

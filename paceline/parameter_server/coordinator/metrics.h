@@ -39,7 +39,9 @@ class Metrics {
   // ---- workers
   // Counts the bytes of a report, and keeps the problem that it names.
   void reported(WorkerId worker, const protocol::Progress& progress);
-  void stepped(WorkerId worker, const protocol::Progress& progress);
+  // The worker has computed these `partitions`. Without partitioned data, it is empty.
+  void stepped(WorkerId worker, const protocol::Progress& progress,
+               std::span<const std::uint32_t> partitions, std::span<const std::uint64_t> sizes);
   void pushed(WorkerId worker);
   void released(WorkerId worker);
   void cancelled(WorkerId worker);
@@ -70,7 +72,9 @@ class Metrics {
   const CoordinatorOptions& options_;
   Outbox& out_;
   RunStats stats_;
-  LossMean losses_;
+  LossMean worker_losses_;
+  // Groups may differ in their numbers of samples and of workers, so each partition counts by size.
+  LossMean partition_losses_;
   std::map<WorkerId, Time> late_since_;
   ClockGap gap_;
   std::vector<std::optional<Time>> waits_since_;  // [workers] from a complete push to the release

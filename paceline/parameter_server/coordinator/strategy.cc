@@ -18,6 +18,13 @@ Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::Sync
   }
 }
 
+std::span<const std::uint32_t> Strategy::partitions_of(WorkerId worker) const {
+  if (!group_ || group_->coding().partitions.empty()) return {};
+  const std::optional<std::uint32_t> slot = slot_in(group_->coding(), worker);
+  if (!slot) return {};
+  return group_->coding().partitions[*slot];
+}
+
 void Strategy::regroup(CodeGroup group) {
   group_ = std::move(group);
   policy_ = code()->make_policy();

@@ -26,6 +26,8 @@ class Strategy {
   CodeGroup group_of(std::span<const WorkerId> workers) const {
     return {options_, holders_, workers};
   }
+  // Returns the partitions of the data that the worker computes, or none if each worker has all.
+  std::span<const std::uint32_t> partitions_of(WorkerId worker) const;
   void regroup(CodeGroup group);
   // With partitioned data, a new coordinator goes on with the code that the servers have. It could
   // make one only after all workers have named their partitions, and some may be frozen.

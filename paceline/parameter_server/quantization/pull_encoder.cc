@@ -41,9 +41,7 @@ Payload PullEncoder::encode(const protocol::Recipient& recipient, protocol::Para
   if (quantizes(choice)) {
     head.format = {choice.needs_exact, choice.compression, parts_.process_id};
     if (!choice.has_exact_push) head.push_compression = choice.compression;
-    // LowRank is unbiased, so it needs no feedback.
-    head.push_has_feedback =
-        !choice.is_synchronous && choice.compression.type != Compression::LowRank;
+    head.push_has_feedback = !choice.is_synchronous;
   } else {
     forget(recipient.node);
   }

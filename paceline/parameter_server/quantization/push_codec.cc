@@ -22,11 +22,12 @@ bool PushCodec::encode(const Piece& piece, std::uint64_t seed, std::span<const f
                                       piece.bytes(bytes));
 }
 
-bool PushCodec::encode_with_feedback(const Piece& piece, std::span<const float> gradient,
+bool PushCodec::encode_with_feedback(const Piece& piece, std::uint64_t seed,
+                                     std::span<const float> gradient,
                                      std::span<const float> residual,
                                      std::span<float> next_residual, std::span<std::byte> bytes) {
   if (piece.type != Compression::Int4 && piece.type != Compression::Int8)
-    return encode(piece, 0, gradient, bytes);
+    return encode(piece, seed, gradient, bytes);
   // The server ignores a tensor that has no gradient, so its residual waits for a later step.
   if (std::ranges::all_of(piece.values(gradient), [](float value) { return value == 0; })) {
     std::ranges::fill(piece.bytes(bytes), std::byte{0});

@@ -23,10 +23,11 @@ class PushCodec {
   // The bytes depend only on the gradient and the seed.
   static bool encode(const Piece& piece, std::uint64_t seed, std::span<const float> gradient,
                      std::span<std::byte> bytes);
-  // Works like compression::quantize_matrix(). Only Int8 and Int4 have a residual.
-  static bool encode_with_feedback(const Piece& piece, std::span<const float> gradient,
-                                   std::span<const float> residual, std::span<float> next_residual,
-                                   std::span<std::byte> bytes);
+  // Works like compression::quantize_matrix(). Only Int8 and Int4 have a residual, because LowRank
+  // is unbiased.
+  static bool encode_with_feedback(const Piece& piece, std::uint64_t seed,
+                                   std::span<const float> gradient, std::span<const float> residual,
+                                   std::span<float> next_residual, std::span<std::byte> bytes);
 
   // Accepts any bytes. Returns false if their size is wrong.
   bool decode(std::span<const std::byte> bytes, std::span<float> gradient) const;

@@ -145,7 +145,7 @@ TEST_F(Quantization, ATensorWithoutAGradientKeepsItsResidual) {
   std::vector<float> next_residual = values;
   std::vector<std::byte> bytes(codec.size(), std::byte{1});
   for (const auto& piece : codec.pieces())
-    ASSERT_TRUE(PushCodec::encode_with_feedback(piece, zeros, values, next_residual, bytes));
+    ASSERT_TRUE(PushCodec::encode_with_feedback(piece, 0, zeros, values, next_residual, bytes));
   EXPECT_EQ(next_residual, values);
   ASSERT_TRUE(codec.decode(bytes, values));
   EXPECT_EQ(values, zeros);

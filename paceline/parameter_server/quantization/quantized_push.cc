@@ -64,7 +64,8 @@ class PushEncoder {
   bool encode(const Piece& piece, std::span<const float> gradient) {
     const std::span<std::byte> bytes = payload_->bytes();
     if (!has_feedback()) return PushCodec::encode(piece, seed_, gradient, bytes);
-    return PushCodec::encode_with_feedback(piece, gradient, residual_, next_residual_, bytes);
+    return PushCodec::encode_with_feedback(piece, seed_, gradient, residual_, next_residual_,
+                                           bytes);
   }
 
   void restart() {

@@ -43,6 +43,8 @@ std::string advice_on_waiting(const Json& status) {
   }
   if (text(status, "reason").ends_with(core::lockstep::kWholeBatchHint))
     return cat(", because the batch cannot be divided. ", core::lockstep::kWholeBatchHint);
+  if (idle > all / 2 && !list(status, "partitions").empty())
+    return ", mostly because some are idle: more partitions would give them work";
   if (idle > all / 2) {
     return ", mostly because some are idle: a larger batch would give them work, but changes the "
            "training";

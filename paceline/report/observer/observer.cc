@@ -525,7 +525,8 @@ void Observer::watch_partitions(double seconds, const core::RunStats& stats) {
   alerts_.raise(
       {.kind = "partition",
        .text = cat("the run waits, because no host holds ", core::name_partitions(missing)),
-       .fix = "Join a host that has this data",
+       .fix = "Join a host that has this data. If half of the hosts are lost, none can join, so "
+              "stop the run and resume it",
        .at = seconds});
 }
 

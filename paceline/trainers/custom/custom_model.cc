@@ -102,7 +102,7 @@ runtime::WorkerProgram program_of(const std::function<Model(const RunInfo&)>& ma
                                  .inputs = model.inputs,
                                  .partitions = {model.partitions.sizes, model.partitions.held}};
       parts.source = std::make_shared<CustomModel>(std::move(model));
-      return parts;
+      return runtime::with_sizes_in_inputs(std::move(parts));
     });
   };
   const auto make_evaluation = [=](const store::RunSpec& config) {

@@ -15,7 +15,7 @@ int worker_main(int argc, char** argv, const std::function<Task(const RunInfo&)>
     auto source = make_source(std::move(*task));
     if (!source) return fail(source.error());
     parts.source = std::move(*source);
-    return parts;
+    return runtime::with_sizes_in_inputs(std::move(parts));
   };
   const auto make_evaluator =
       [&make](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {

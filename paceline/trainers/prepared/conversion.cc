@@ -205,10 +205,11 @@ Status PartWriters::check_none_is_empty(const Manifest& manifest) const {
   const auto file = static_cast<std::size_t>(empty - manifest.partitions.begin());
   const auto note =
       std::ranges::find(manifest.notes, manifest.schema.target.name, &ColumnNote::column);
-  return fail(Code::Corruption,
-              cat("no sample is left for training",
-                  note == manifest.notes.end() || !note->is_warning ? "" : ": " + note->text),
-              "add samples with labels", partitioning_.files[file]);
+  return fail(
+      Code::Corruption,
+      cat(rows > 0 ? "this file gives its partition no sample" : "no sample is left for training",
+          rows > 0 || note == manifest.notes.end() || !note->is_warning ? "" : ": " + note->text),
+      "add samples with labels", partitioning_.files[file]);
 }
 
 Result<Manifest> PartWriters::finish(Manifest manifest) {

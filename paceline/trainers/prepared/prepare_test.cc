@@ -398,7 +398,8 @@ TEST_F(Partition, KeepsFilesOfOneClassEachUnderOneSchema) {
   how.files.push_back(write("c.csv", "y,x\nash,2\n"));
   EXPECT_THAT(to_string(split(how).error()), HasSubstr("c.csv: it has the column 'y' where"));
   write("c.csv", "x,y\n2,\n");
-  EXPECT_THAT(to_string(split(how).error()), HasSubstr("c.csv: no sample is left"));
+  EXPECT_THAT(to_string(split(how).error()),
+              HasSubstr("c.csv: this file gives its partition no sample"));
   EXPECT_FALSE(fs::exists(out_));
 }
 

@@ -44,10 +44,11 @@ std::optional<Stop> PartitionWatch::tick() {
     report(before);
   }
   if (missing_.empty() || now - missing_since_ < options_.quorum.timeout) return std::nullopt;
-  return Stop{ExitCode::Failed, cat("no host has brought ", name_partitions(missing_), " within ",
-                                    seconds_text(options_.quorum.timeout),
-                                    "; resume the run with that data. To wait longer, add --set "
-                                    "cluster.join_timeout=SECONDS")};
+  return Stop{ExitCode::Failed,
+              cat("no host has brought ", name_partitions(missing_), " within ",
+                  seconds_text(options_.quorum.timeout),
+                  "; start or resume the run with that data. To wait longer, add --set "
+                  "cluster.join_timeout=SECONDS")};
 }
 
 void PartitionWatch::report(const std::vector<PartitionStats>& before) {
