@@ -411,6 +411,10 @@ void say_result_of_script(const Hosting& hosting, const HostResult& result) {
       notify(line);
   } else if (has_ended_well && !config.run.resume.empty() && !result.saved.model.empty()) {
     notify(cat("no steps were left; ", where_the_model_is(hosting, result, "the model is in ")));
+  } else if (!result.saved.model.empty() && result.stats.samples.applied > 0 &&
+             (has_ended_well || result.is_script_cut_short)) {
+    // The training was so short that this host has heard of it only when it took the lead.
+    notify(where_the_model_is(hosting, result, "the model is in "));
   } else if (has_ended_well) {
     notify("the run has completed no step");
   }

@@ -120,19 +120,19 @@ bool gives_back(std::span<const float> written, std::span<const float> matrix,
   const std::size_t rank = part->indices.size();
   std::vector<float> weights = weights_of_all(*part, p);
   std::ranges::transform(weights, weights.begin(), std::negate());
-  double norm = 0;
-  double error = 0;
+  double squared_norm = 0;
+  double squared_error = 0;
   std::vector<float> block;
   for (std::size_t first = 0; first < p; first += kBlockRows) {
     const std::size_t rows = std::min(kBlockRows, p - first);
     const auto values = matrix.subspan(first * q, rows * q);
     block.assign(values.begin(), values.end());
-    norm = std::hypot(norm, norm_in_double(block));
+    squared_norm += std::pow(norm_in_double(block), 2);
     add_product({weights.data() + first * rank, rows, rank}, {part->rows.data(), rank, q},
                 {block.data(), rows, q});
-    error = std::hypot(error, norm_in_double(block));
+    squared_error += std::pow(norm_in_double(block), 2);
   }
-  return error <= kTolerance * norm;
+  return std::sqrt(squared_error) <= kTolerance * std::sqrt(squared_norm);
 }
 
 // Returns null if the matrix must be sent uncompressed.
