@@ -118,12 +118,17 @@ void AuditAttempt::extend() {
   }
 }
 
-AuditOrders AuditAttempt::next_orders() {
-  const bool takes_all = team_.can_add_dry_runs || team_.is_background;
-  const std::uint32_t first = std::exchange(window_, takes_all ? windows_ : window_ + 1);
+AuditOrders AuditAttempt::empty_orders() const {
   AuditOrders orders;
   if (!team_.is_background) orders[team_.trainer] = {number_};
   for (const AuditTeam::Auditor& auditor : team_.auditors) orders[auditor.id] = {number_};
+  return orders;
+}
+
+AuditOrders AuditAttempt::next_orders() {
+  const bool takes_all = team_.can_add_dry_runs || team_.is_background;
+  const std::uint32_t first = std::exchange(window_, takes_all ? windows_ : window_ + 1);
+  AuditOrders orders = empty_orders();
   for (const auto& [task, reading] : readings_) {
     if (reading.window >= first && reading.window < window_)
       orders[reading.worker].tasks.push_back({task, reading.range, reading.swaps, reading.dither});

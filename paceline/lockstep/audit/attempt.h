@@ -65,6 +65,7 @@ class AuditAttempt {
 
   // Hands out the readings of the next step. A background audit gets all its readings at once.
   AuditOrders next_orders();
+  AuditOrders empty_orders() const;  // Without readings. The workers keep the audited weights.
   // Lets the fastest auditor compute the reference, so that the trainer is free to train.
   void free_trainer();
   // Removes an auditor. Returns false if the attempt cannot go on without it.

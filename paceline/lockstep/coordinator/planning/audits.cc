@@ -140,12 +140,14 @@ bool Audits::is_near_end(std::uint64_t step) const {
                                has_costly_audits(job_.plan, job_.script));
 }
 
-bool Audits::is_scheduled(std::uint64_t step) const {
+// An epoch's last step may be too short for the readings.
+bool Audits::may_be_short(std::uint64_t step) const {
   const protocol::Enroll& script = job_.script;
-  // An epoch's last batch may be too short for the readings.
-  const bool may_be_short =
-      script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
-  if (!schedule_.has_unaudited() || may_be_short) return false;
+  return script.samples == 0 && script.epoch_steps > 1 && step + 1 == run_.progress.loop().until;
+}
+
+bool Audits::is_scheduled(std::uint64_t step) const {
+  if (!schedule_.has_unaudited() || may_be_short(step)) return false;
   const std::uint64_t end = job_.next_end(run_.progress.loop());
   if (end > 0 && end < step + kFewSteps * kTrialSteps) return is_near_end(step);
   return schedule_.is_regular_due(step, run_.out.now());
@@ -276,7 +278,7 @@ void Audits::begin(AuditTeam team, std::uint64_t step) {
 // While the trainer of a script's own loop reads, slower workers make the step. If they are too
 // slow for that, an auditor reads in its place. Shared steps are worth a longer wait, because only
 // the trainer's reading compares its script with the others.
-AuditStep Audits::continue_attempt() {
+AuditStep Audits::continue_attempt(std::uint64_t step) {
   const AuditTeam& team = attempt_->team();
   const protocol::AuditResult result = run_.progress.rule().audit_result;
   const bool has_passed =
@@ -284,12 +286,14 @@ AuditStep Audits::continue_attempt() {
   const bool may_share =
       (schedule_.has_unaudited() || (team.has_many() && has_passed)) && !judge_.wants_large_parts();
   const WorkerId trainer = team.trainer;
+  ++steps_.count;
+  if (!team.can_add_dry_runs && may_be_short(step))
+    return step_for(attempt_->empty_orders(), trainer, may_share);
   const AuditStep next = step_for(AuditAttempt(*attempt_).next_orders(), trainer, may_share);
   const bool is_away = !team.can_add_dry_runs && !next.orders.at(trainer).tasks.empty();
   const double slowdown = schedule_.has_unaudited() ? 1 / kMinHelp : kFarSlower;
   if (is_away && (next.shares.empty() || !can_step_without(trainer, slowdown)))
     attempt_->free_trainer();
-  ++steps_.count;
   return step_for(attempt_->next_orders(), trainer, may_share);
 }
 
@@ -311,7 +315,7 @@ std::optional<AuditStep> Audits::next_round(std::uint64_t step, bool is_at_barri
   if (attempt_ && !keeps_plan(step)) follow(judge_.retry(kOftenLate));
   if (!schedule_.is_required() && !is_scheduled(step)) return whole_step();
   if (!attempt_) begin(team_of(plan, *trainer), step);
-  return continue_attempt();
+  return continue_attempt(step);
 }
 
 void Audits::note_shared(std::uint64_t begin, std::uint64_t end) {

@@ -62,13 +62,14 @@ class Audits {
  private:
   bool can_compare() const;
   bool is_near_end(std::uint64_t step) const;
+  bool may_be_short(std::uint64_t step) const;
   bool is_scheduled(std::uint64_t step) const;
   bool needs_whole_step(const Plan& plan) const;
   bool can_step_without(WorkerId trainer, double slowdown) const;
   AuditTeam team_of(const Plan& plan, WorkerId trainer) const;
   AuditStep step_for(AuditOrders orders, WorkerId trainer, bool may_share) const;
   void begin(AuditTeam team, std::uint64_t step);
-  AuditStep continue_attempt();
+  AuditStep continue_attempt(std::uint64_t step);
   std::vector<protocol::Finding> follow(AuditDecision decision);
 
   RunState& run_;
