@@ -273,6 +273,7 @@ def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool,
     """Correct weights alone prove little, because the run survives a failure by another route or with one worker."""
     summary = result["summary"]
     may_choose = case == DEFAULTS  # The run may then leave a worker idle.
+    must_share = case not in (DEFAULTS, OUT_OF_MEMORY)  # A worker with little memory may no longer pay.
     was_full = case == OUT_OF_MEMORY and any(failure["cause"] == "memory" for failure in summary["failures"])
     expected_failures = 1 if was_full else 0
     trained_workers = [steps for steps in summary["steps"] if steps > 0]
@@ -281,7 +282,7 @@ def _judge(case: Case, result: dict[str, Any], has_weights: bool) -> tuple[bool,
         "an audit has failed": summary["audits"]["failed"],
         "a process has failed": len(summary["failures"]) > expected_failures,
         "a worker has not trained": not may_choose and len(trained_workers) < 2,
-        "the workers have stopped sharing": not may_choose and summary["mode"] != "synchronous",
+        "the workers have stopped sharing": must_share and summary["mode"] != "synchronous",
         "the run has seen no out-of-memory error": case == OUT_OF_MEMORY and not was_full,
         "the worker has not come back": was_full and not result["has_recovered"],
         "no all-reduce has worked": case.exchange == "collective" and not summary["collective_exchanges"],

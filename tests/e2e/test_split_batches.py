@@ -216,3 +216,27 @@ def test_a_script_that_fails_on_a_part_hears_of_whole_batches(tmp_path):
     options = ["-n", 2, "--split-batches", "on", "--step-floor-ms", 20, *FORCE_SHARING, "--set", "cluster.restarts=0"]
     done = run_script("train.py", options=options, cwd=tmp_path)
     assert "--split-batches off" in done.stderr + (tmp_path / "runs/latest/logs/worker-1.log").read_text(), done.stderr
+
+
+# Steps of three and two micro-batches alternate, so any three steps in a row include a short one.
+FIVE_SAMPLES = """
+import torch, paceline
+
+torch.manual_seed(0)
+loader = torch.utils.data.DataLoader(torch.randn(5, 4), batch_size=1)
+model = torch.nn.Linear(4, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
+paceline.prepare(model, optimizer, loader, gradient_accumulation_steps=3, depends_on_iteration_count=False)
+for epoch in paceline.epochs(15):
+    for x in loader:
+        (model(x) - x.sum()).square().mean().div(3).backward()
+        if paceline.should_step():
+            optimizer.step()
+            optimizer.zero_grad()
+"""
+
+
+@pytest.mark.full
+def test_an_audit_passes_if_every_second_step_is_short(tmp_path):
+    _, summary, _ = run(tmp_path, FIVE_SAMPLES, "-n", 2, "--step-floor-ms", "90,90", engine=())
+    assert summary["audits"]["passed"] > 0 and summary["audits"]["failed"] == 0
