@@ -9,7 +9,8 @@ from conftest import BUILD
 from other_versions import LIGHTNING, TRANSFORMERS, check_weights, create_environment
 from paceline._base.versions import SUPPORTED
 
-pytestmark = [pytest.mark.nightly, pytest.mark.cold]
+# Two processes must not install at once.
+pytestmark = [pytest.mark.nightly, pytest.mark.cold, pytest.mark.xdist_group("oldest_versions")]
 
 
 @pytest.fixture
