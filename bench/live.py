@@ -100,18 +100,41 @@ def process(*words: object, **options: object) -> Iterator[subprocess.Popen]:
 
 
 @contextlib.contextmanager
-def hosts(count: int, megabits: float) -> Iterator[list[list[str]]]:
+def connect_sites(names: Sequence[str], megabits: float, round_trip_ms: float, folder: pathlib.Path) -> Iterator[None]:
+    """Creates hosts from 10.78.0.1 on, with a latency between each pair. It compiles wan.cc into `folder`."""
+    call("c++", "-std=c++20", "-O2", ROOT / "bench/wan.cc", "-o", folder / "wan")
+    for name in names:
+        call("ip", "netns", "add", name)
+    with process(folder / "wan", megabits, round_trip_ms, *names, stdout=subprocess.PIPE) as wan, wan.stdout:
+        if not wan.stdout.readline():
+            raise OSError("bench/wan.cc could not create its network devices")
+        for number, name in enumerate(names, 1):
+            call("ip", "-n", name, "address", "add", f"10.78.0.{number}/24", "dev", "eth0")
+            call("ip", "-n", name, "link", "set", "lo", "up")
+            # wan.cc forwards a packet as a whole. At 100 Mbit/s, the largest one takes 2.6 ms.
+            call("ip", "-n", name, "link", "set", "eth0", "up", "txqueuelen", 10000, "gso_max_size", 32768)
+            # The congestion control matters on a long link. CUBIC is the default of most distributions.
+            call("ip", "-n", name, "route", "replace", "10.78.0.0/24", "dev", "eth0", "congctl", "cubic")
+        yield
+
+
+@contextlib.contextmanager
+def hosts(count: int, megabits: float, round_trip_ms: float = 0) -> Iterator[list[list[str]]]:
     """Gives, for each host, the arguments that start a program on it.
 
-    This needs root. With 0 megabits the links have no limit.
+    This needs root. With 0 megabits the links have no limit. Links with a round trip need a limit.
     """
     with contextlib.ExitStack() as stack:
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
-        names = [f"{folder.name}-{number}" for number in range(count + 1)]
+        switch, *names = [f"{folder.name}-{number}" for number in range(count + 1)]
         for name in names:
             stack.callback(subprocess.run, ["ip", "netns", "delete", name], check=False)
-        connect(names, megabits)
-        yield [["ip", "netns", "exec", name] for name in names[1:]]
+        if round_trip_ms:
+            stack.enter_context(connect_sites(names, megabits, round_trip_ms, folder))
+        else:
+            stack.callback(subprocess.run, ["ip", "netns", "delete", switch], check=False)
+            connect([switch, *names], megabits)
+        yield [["ip", "netns", "exec", name] for name in names]
 
 
 @dataclasses.dataclass
@@ -125,6 +148,14 @@ class Machine:
 class Run:
     script: Sequence[object]  # The script calls wait_for_all(), and its first worker calls report().
     machines: Sequence[Machine]
+
+
+class RunFailed(SystemExit):
+    """Ends the benchmark with the end of the run's output, unless the benchmark expects the failure."""
+
+    def __init__(self, child: subprocess.Popen, output: str) -> None:
+        super().__init__(f"{output[-4000:]}\n{' '.join(child.args)} ended with {child.returncode}.")
+        self.output = output
 
 
 def wait_for_all() -> None:
@@ -150,7 +181,7 @@ def new_folder(name: str, keep_in: pathlib.Path | None = None) -> Iterator[pathl
 
 
 def train(runs: Sequence[Run]) -> list[dict]:
-    """Trains the runs side by side. Returns what each one has reported, with its summary under "summary"."""
+    """Trains the runs side by side. Returns what each one has reported, with its "summary" and its "output"."""
     with contextlib.ExitStack() as stack:
         base = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paceline-")))
         children: dict[pathlib.Path, subprocess.Popen] = {}
@@ -167,10 +198,7 @@ def train(runs: Sequence[Run]) -> list[dict]:
         def are_sound() -> bool:
             for folder, child in children.items():
                 if child.poll():
-                    sys.exit(
-                        f"{(folder / 'log').read_text()[-4000:]}\n{' '.join(child.args)} ended with "
-                        f"{child.returncode}."
-                    )
+                    raise RunFailed(child, (folder / "log").read_text())
             return True
 
         firsts = [base / str(number) for number in range(len(runs))]
@@ -192,6 +220,7 @@ def train(runs: Sequence[Run]) -> list[dict]:
         return [
             json.loads((first / "result.json").read_text())
             | {"summary": json.loads((first / "runs/latest/summary.json").read_text())}
+            | {"output": (first / "log").read_text()}
             for first in firsts
         ]
 
