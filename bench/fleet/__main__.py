@@ -4,12 +4,13 @@
     python bench/fleet --resume                 makes only the runs that are missing or have failed
     python bench/fleet --resume --rounds 3      adds runs until each cell has three
     python bench/fleet --only fault             measures one row again, except for cells that other rows share
+    python bench/fleet --match paceline         measures only the cells whose command contains "paceline" again
     python bench/fleet --publish                only writes the tables and the chart
     python bench/fleet --only link --steps 20   makes a short trial, and saves nothing
 
 The hosts are network namespaces, so this needs root. It also needs two idle cores.
 Each run updates bench/fleet/results.json, and its logs stay in build/fleet. At the end, or after Ctrl+C, the script
-writes the chart and the tables of README.md and docs/explanation/speedup.md.
+writes the chart, and the tables of the README, the benchmark's page and the guide to the policies.
 """
 
 import argparse
@@ -28,22 +29,31 @@ from rows import ROWS, Cell, cells_of
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=ROWS, metavar="ROW", help="any of: %(choices)s")
-    parser.add_argument("--rounds", type=int, default=1, help="runs of each cell (default: %(default)s)")
+    parser.add_argument("--match", nargs="+", metavar="TEXT", help="only cells whose command contains such a text")
+    parser.add_argument("--rounds", type=int, default=1, help="runs of each cell and seed (default: %(default)s)")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--resume", action="store_true", help="keep the saved runs")
     mode.add_argument("--publish", action="store_true", help="measure nothing")
-    mode.add_argument("--steps", type=int, help="steps of a trial, which runs each cell once")
+    mode.add_argument("--steps", type=int, help="steps of a trial, which runs each cell with one seed")
     return parser.parse_args()
+
+
+def chosen_cells(args: argparse.Namespace) -> list[Cell]:
+    cells = cells_of([ROWS[name] for name in args.only or ROWS])
+    chosen = [cell for cell in cells if not args.match or any(text in cell.command for text in args.match)]
+    if not chosen:
+        sys.exit(f"--match selects no cell. The commands are: {', '.join(sorted({cell.command for cell in cells}))}")
+    return chosen
 
 
 def results_to_keep(args: argparse.Namespace) -> Results:
     if args.resume:
         return Results.load()
-    if not args.only:
+    if not args.only and not args.match:
         return Results({})
-    other_cells = cells_of([row for name, row in ROWS.items() if name not in args.only])
+    other_cells = cells_of([row for name, row in ROWS.items() if name not in (args.only or ROWS)])
     results = Results.load()
-    for cell in cells_of([ROWS[name] for name in args.only]):
+    for cell in chosen_cells(args):
         if cell not in other_cells:
             results.runs.pop(cell.key, None)
     return results
@@ -52,30 +62,31 @@ def results_to_keep(args: argparse.Namespace) -> Results:
 def measure_rounds(cells: list[Cell], rounds: int, results: Results) -> None:
     tried = set()
 
-    def record(cell: Cell) -> None:
-        tried.add(cell)
-        entry = measure(cell)
-        print(json.dumps(entry), flush=True)
-        results.runs.setdefault(cell.key, []).append(entry)
-        results.save()
+    def record(cell: Cell, round_number: int) -> None:
+        for seed in cell.seeds:
+            if len(results.losses(cell, seed)) < round_number:
+                tried.add(cell)
+                entry = measure(cell, seed) | {"seed": seed}
+                print(json.dumps(entry), flush=True)
+                results.runs.setdefault(cell.key, []).append(entry)
+                results.save()
 
     for number in range(1, rounds + 1):
         # Every second round goes backwards, so that a drift in the machine's speed favours no cell.
         for cell in cells if number % 2 else reversed(cells):
-            if results.completed(cell) < number:
-                record(cell)
+            record(cell, number)
             # A higher loss than that of one machine needs shorter runs of one machine for comparison.
             while (reference := results.missing_for(cell)) and reference not in tried:
-                record(reference)
+                record(reference, 1)
 
 
 def main() -> None:
     args = parse_arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # The hosts must end too.
-    cells = cells_of([ROWS[name] for name in args.only or ROWS])
+    cells = chosen_cells(args)
     if args.steps:
         for cell in dict.fromkeys(cell._replace(steps=args.steps) for cell in cells):
-            print(json.dumps(measure(cell)), flush=True)
+            print(json.dumps(measure(cell, cell.seeds[0])), flush=True)
         return
     try:
         if not args.publish:

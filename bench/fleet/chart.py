@@ -9,7 +9,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 from results import Results
-from rows import ROWS, Row, cells_of, family_of
+from rows import ROWS, Cell, Row, cells_of, family_of
 
 BAR_HEIGHT = 0.72
 LABEL_ROOM = 1.22  # Length of the axis, relative to the longest bar.
@@ -20,13 +20,22 @@ def colours_of(theme: str) -> dict[str, str]:
     return {"Paceline": blue, "DDP": "#d4802a", "baseline policy": grey}
 
 
+def charted(row: Row, results: Results) -> dict[str, Cell]:
+    """Returns the methods that get a bar."""
+    return {
+        name: cell
+        for name, cell in row.methods.items()
+        if not row.is_brief or cell == results.best_of(family_of(name), row)
+    }
+
+
 def draw(results: Results, theme: str, path: pathlib.Path) -> None:
     text = live.THEMES[theme][0]
-    rows = list(ROWS.values())
+    rows = [row._replace(methods=charted(row, results)) for row in ROWS.values()]
     longest = max((results.time_ratio(cell) for cell in cells_of(rows) if not results.missing_for(cell)), default=1)
     heights = [max(len(row.methods) for row in rows[first : first + 2]) for first in range(0, len(rows), 2)]
     with matplotlib.rc_context({"text.color": text, "ytick.color": text, "svg.hashsalt": "paceline", "font.size": 10}):
-        figure = Figure(figsize=(9.5, 7.5), layout="constrained")
+        figure = Figure(figsize=(9.5, 8.5), layout="constrained")
         figure.get_layout_engine().set(h_pad=0.08)
         grid = figure.add_gridspec(len(heights), 2, height_ratios=heights)
         for index, row in enumerate(rows):

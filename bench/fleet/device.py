@@ -11,6 +11,7 @@ import time
 import torch
 from rows import BATCH, Cell
 from torch import nn
+from torch.utils.hooks import RemovableHandle
 
 FORWARD_FRACTION = 1 / 3  # The backward pass takes the rest.
 # In each period, another job may use a shared device.
@@ -25,6 +26,7 @@ class PacedDevice:
         self._deadline = start
         self._random = random.Random(host)  # All methods meet the same load.
         self._is_busy: list[bool] = []  # One entry for each period.
+        self._hooks: list[RemovableHandle] = []
 
     def seconds_for(self, samples: int) -> float:
         """Returns the time of a forward and a backward pass under the current load."""
@@ -41,9 +43,12 @@ class PacedDevice:
                     output.register_hook(self._begin_pass)
                 inputs[0].register_hook(lambda _: self._spend((1 - FORWARD_FRACTION) * seconds))
 
-        layers[0].register_forward_pre_hook(self._begin_pass)
-        for layer in layers:
-            layer.register_forward_hook(after_layer)
+        self._hooks.append(layers[0].register_forward_pre_hook(self._begin_pass))
+        self._hooks.extend(layer.register_forward_hook(after_layer) for layer in layers)
+
+    def detach(self) -> None:
+        for hook in self._hooks:
+            hook.remove()
 
     def _load(self) -> float:
         if not self._cell.is_shared:

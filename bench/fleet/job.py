@@ -19,21 +19,21 @@ from torch import distributed, nn
 from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
 from torch.utils.data import DataLoader, TensorDataset
 
-LAYERS, VOCABULARY = 4, 128
-HELD_OUT = 96
+VOCABULARY = 128
+HELD_OUT, STRICT_HELD_OUT = 96, 1200  # Sequences.
 CHECKPOINT_STEPS = 10  # Steps between two checkpoints under torchrun.
 TORCHRUN_TIMEOUT = datetime.timedelta(seconds=10)  # Twice the stall. Gloo's default is 30 minutes.
 M_TRIM_THRESHOLD, M_MMAP_MAX = -1, -4  # From malloc.h.
 
 
 class Transformer(nn.Module):
-    def __init__(self, width: int, context: int) -> None:
+    def __init__(self, width: int, context: int, layers: int) -> None:
         super().__init__()
         self.tokens = nn.Embedding(VOCABULARY, width)
         self.positions = nn.Parameter(torch.zeros(context, width))
         self.layers = nn.ModuleList(
             nn.TransformerEncoderLayer(width, 4, 4 * width, dropout=0, batch_first=True, norm_first=True)
-            for _ in range(LAYERS)
+            for _ in range(layers)
         )
         self.head = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, VOCABULARY))
 
@@ -49,12 +49,22 @@ def loss_of(model: nn.Module, text: torch.Tensor) -> torch.Tensor:
     return nn.functional.cross_entropy(model(text[:, :-1]).flatten(0, 1), text[:, 1:].flatten())
 
 
-def load_texts(context: int) -> torch.Tensor:
-    """Returns shuffled pieces of the manual. Repeated paragraphs are removed, so that held-out text is unseen."""
+def load_texts(cell: Cell) -> tuple[torch.Tensor, torch.Tensor]:
+    """Returns random held-out sequences of the manual, and other sequences for all training steps.
+
+    Both have the shape (sequences, context + 1). Repeated paragraphs are removed, so that held-out text is unseen.
+    """
     paragraphs = (" ".join(paragraph.split()) for topic in topics.values() for paragraph in topic.split("\n\n"))
     manual = " ".join(dict.fromkeys(paragraphs)).encode("ascii", "replace")
-    texts = torch.tensor(list(manual)).unfold(0, context + 1, context + 1)
-    return texts[torch.randperm(len(texts))]
+    texts = torch.tensor(list(manual)).unfold(0, cell.context + 1, cell.context + 1)
+    texts = texts[torch.randperm(len(texts))]
+    count = STRICT_HELD_OUT if cell.has_strict_holdout else HELD_OUT
+    held_out, training = texts[:count], texts[count:][: cell.steps * BATCH]
+    if len(training) < cell.steps * BATCH:
+        raise ValueError(f"Python's manual has text for {len(training) // BATCH} steps, not for {cell.steps}")
+    if cell.has_strict_holdout:  # The manual also repeats sentences in different paragraphs.
+        held_out = held_out[[manual.find(text) == manual.rfind(text) for text in map(bytes, held_out.tolist())]]
+    return held_out, training
 
 
 def wait_for_start(args: argparse.Namespace) -> float:
@@ -88,6 +98,7 @@ def parse_arguments() -> argparse.Namespace:
     host = argparse.Namespace(
         folder=pathlib.Path(os.environ["BENCH_FOLDER"]),
         host=int(os.environ["BENCH_HOST"]),
+        seed=int(os.environ["BENCH_SEED"]),
         cell=Cell(**json.loads(os.environ["BENCH_CELL"])),
     )
     return parser.parse_args(namespace=host)
@@ -99,13 +110,13 @@ def main() -> None:
     # The allocator keeps freed memory, as that of a GPU does. Fresh pages make timings noisy.
     ctypes.CDLL(None).mallopt(M_TRIM_THRESHOLD, 2**31 - 1)
     ctypes.CDLL(None).mallopt(M_MMAP_MAX, 0)
-    torch.manual_seed(1)
-    texts = load_texts(cell.context)
-    held_out, training = texts[:HELD_OUT], texts[HELD_OUT:][: cell.steps * BATCH]
-    model = network = Transformer(cell.width, cell.context)
+    torch.manual_seed(args.seed)
+    held_out, training = load_texts(cell)
+    model = network = Transformer(cell.width, cell.context, cell.layers)
     optimizer = torch.optim.AdamW(model.parameters())
-    lr = 3e-3 * 128 / cell.width  # At the small model's learning rate, the wide one hardly learns.
-    scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, lr, cell.steps, pct_start=0.1, cycle_momentum=False)
+    scheduler = torch.optim.lr_scheduler.OneCycleLR(
+        optimizer, cell.lr, cell.steps, pct_start=0.1, cycle_momentum=False
+    )
 
     saved = {"model": network, "optimizer": optimizer, "scheduler": scheduler}
     checkpoint = args.folder / "checkpoint.pt"
@@ -125,8 +136,9 @@ def main() -> None:
         import paceline
 
     start = wait_for_start(args)
+    device = PacedDevice(cell, args.host, start)
     if cell.batch_ms:
-        PacedDevice(cell, args.host, start).attach(network.layers)
+        device.attach(network.layers)
     if uses_ddp:
         model = with_ddp(model, args.power_sgd_rank)
     elif cell.tool == "paceline run":
@@ -140,6 +152,7 @@ def main() -> None:
             torch.save({name: part.state_dict() for name, part in saved.items()}, checkpoint.with_suffix(".new"))
             checkpoint.with_suffix(".new").replace(checkpoint)
     seconds = time.monotonic() - start
+    device.detach()
 
     if args.host == 0:
         with torch.no_grad():

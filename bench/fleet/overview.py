@@ -1,16 +1,18 @@
-"""Writes the results into the README and the benchmark's page."""
+"""Writes the results into the README, the benchmark's page and the guide to the policies."""
 
 import json
 import pathlib
 import shlex
-from statistics import median
+from statistics import mean, median
 
 import chart
 import live
+import tune
 from results import Results
-from rows import ROWS, Cell, Row, cells_of, family_of
+from rows import ROWS, Cell, Row, cells_of
 
 PAGE = "docs/explanation/speedup.md"
+GUIDE = "docs/how-to/choose-a-policy.md"
 NO_RESULTS = "The benchmark has not run yet."
 PICTURE = """<picture>
   <source media="(prefers-color-scheme: dark)" srcset="docs/pictures/fleet-dark.svg">
@@ -19,6 +21,7 @@ PICTURE = """<picture>
 # A table has these columns only if a run of its row has the field.
 OPTIONAL_COLUMNS = {
     "dropped": lambda fraction: f"{fraction:.1%}",
+    "max staleness": lambda updates: f"{updates:.0f}",
     "pushed": lambda size: f"{size / 1e6:.0f} MB",
     "pulled": lambda size: f"{size / 1e6:.0f} MB",
     "data per host": lambda size: f"{size / 1e6:.0f} MB",
@@ -39,16 +42,18 @@ def sections(results: Results) -> list[tuple[str, str, str]]:
         ("README.md", "fleet chart", PICTURE if results.runs else NO_RESULTS),
         ("README.md", "fleet summary", summary(results) if results.runs else NO_RESULTS),
         (PAGE, "fleet table", tables(results) if results.runs else NO_RESULTS),
+        (PAGE, "tuning table", tuning_table()),
         (PAGE, "throttled table", throttled_table()),
+        (GUIDE, "barriers", barriers(results)),
     ]
 
 
 def repetitions(results: Results) -> str:
     counts = {results.completed(cell) for cell in cells_of(list(ROWS.values()))} - {0}
     if counts <= {1}:
-        return "Each figure comes from one run."
+        return "Each figure comes from one run, or from one run per seed."
     runs = min(counts) if len(counts) == 1 else f"{min(counts)} to {max(counts)}"
-    return f"Each figure is the median of {runs} runs."
+    return f"Each figure is the median of {runs} runs, or of {runs} runs per seed."
 
 
 def summary(results: Results) -> str:
@@ -58,24 +63,14 @@ def summary(results: Results) -> str:
 
 
 def summary_line(row: Row, results: Results) -> list[str]:
-    ours, ddp = best_of("Paceline", row, results), best_of("DDP", row, results)
+    ours, ddp = results.best_of("Paceline", row), results.best_of("DDP", row)
     gain = results.speedup_text(ours)
     if not results.missing_for(ours):
         for name, rival in (("one machine", row.alone), ("DDP", ddp)):
-            if rival and score(ours, results) < score(rival, results):
+            if rival and results.score(ours) < results.score(rival):
                 gain += f", **slower than {name}**"
                 break
     return [row.title, f"`{shlex.join(ours.command.split())}`", gain, results.speedup_text(ddp) if ddp else "not run"]
-
-
-def best_of(family: str, row: Row, results: Results) -> Cell | None:
-    cells = [cell for name, cell in row.methods.items() if family_of(name) == family]
-    return max(cells, key=lambda cell: score(cell, results), default=None)
-
-
-def score(cell: Cell, results: Results) -> float:
-    """Returns the speed-up as the tables print it. A cell without one ranks last."""
-    return -1 if results.missing_for(cell) else round(results.speedup(cell), 2)
 
 
 def tables(results: Results) -> str:
@@ -92,15 +87,30 @@ def table(row: Row, results: Results) -> str:
         [
             name,
             with_range(results.values(cell, "seconds"), 1),
-            with_range(results.values(cell, "loss"), 3),
+            loss_text(row.reference if cell == row.alone else cell, results),
             "" if results.missing_for(cell) else f"{results.credit(cell):.0%}",
             results.speedup_text(cell),
             *(optional_column(field, results.values(cell, field)) for field in fields),
-            str(results.completed(cell)) + (f", and {results.failed(cell)} failed" if results.failed(cell) else ""),
+            runs_text(cell, results),
         ]
         for name, cell in cells.items()
     ]
     return live.table(["method", "time in s", "final loss", "credit", "speed-up", *fields, "runs"], lines)
+
+
+def loss_text(cell: Cell, results: Results) -> str:
+    if len(cell.seeds) == 1:
+        return with_range(results.values(cell, "loss"), 3)
+    return with_seeds(results.loss_by_seed(cell)) if results.completed(cell) else ""
+
+
+def with_seeds(losses: list[float]) -> str:
+    return f"{mean(losses):.3f} ({', '.join(f'{loss:.3f}' for loss in losses)})"
+
+
+def runs_text(cell: Cell, results: Results) -> str:
+    failures = f", and {results.failed(cell)} failed" if results.failed(cell) else ""
+    return f"{len(results.values(cell, 'loss'))}{failures}"
 
 
 def optional_column(field: str, measured: list[float]) -> str:
@@ -112,6 +122,35 @@ def with_range(measured: list[float], digits: int) -> str:
         return ""
     middle, low, high = (f"{value:.{digits}f}" for value in (median(measured), min(measured), max(measured)))
     return middle if low == high else f"{middle} ({low} to {high})"
+
+
+def barriers(results: Results) -> str:
+    """Compares ElasticBSP with ASP on the long job."""
+    row = ROWS["long"]
+    policies = {name: row.methods[name] for name in ("ASP", "DynamicSSP", "ElasticBSP")}
+    if any(map(results.missing_for, policies.values())):
+        return NO_RESULTS
+    asp, elastic = policies["ASP"], policies["ElasticBSP"]
+    wins = sum(ours < theirs for ours, theirs in zip(results.loss_by_seed(elastic), results.loss_by_seed(asp)))
+    loss = difference(results.loss(elastic), results.loss(asp), "lower", "higher")
+    seconds = difference(results.seconds(elastic), results.seconds(asp), "shorter", "longer")
+    return (
+        f"{table(row._replace(methods=policies), results)}\n\n"
+        f"ElasticBSP ends at a lower loss than ASP on {wins} of {len(elastic.seeds)} seeds. "
+        f"Its mean loss is {loss} than ASP's, and its time is {seconds}.\n"
+        f"At equal loss, ElasticBSP's speed-up is {results.speedup_text(elastic)}, "
+        f"and ASP's is {results.speedup_text(asp)}."
+    )
+
+
+def difference(value: float, baseline: float, below: str, above: str) -> str:
+    return f"{abs(value / baseline - 1):.1%} {below if value < baseline else above}"
+
+
+def tuning_table() -> str:
+    best = tune.best_learning_rate()
+    lines = [[f"**{lr}**" if lr == best else str(lr), with_seeds(each)] for lr, each in tune.saved_losses().items()]
+    return live.table(["peak learning rate", "final loss of one machine"], lines) + "\n"
 
 
 def throttled_table() -> str:

@@ -2,10 +2,10 @@
 
 import json
 import pathlib
-from statistics import median
+from statistics import mean, median
 
 from equal_loss import equivalent_steps
-from rows import Cell
+from rows import Cell, Row, family_of
 
 PATH = pathlib.Path(__file__).with_name("results.json")
 
@@ -30,7 +30,8 @@ class Results:
         new.replace(PATH)
 
     def completed(self, cell: Cell) -> int:
-        return len(self.values(cell, "seconds"))
+        """Returns the number of rounds in which all seeds have a result."""
+        return min(len(self.losses(cell, seed)) for seed in cell.seeds)
 
     def failed(self, cell: Cell) -> int:
         return len(self.values(cell, "error"))
@@ -38,25 +39,32 @@ class Results:
     def values(self, cell: Cell, field: str) -> list:
         return [run[field] for run in self.runs.get(cell.key, []) if field in run]
 
-    def median(self, cell: Cell, field: str) -> float:
-        if not self.completed(cell):
-            raise NotMeasuredError(cell)
-        return median(self.values(cell, field))
+    def losses(self, cell: Cell, seed: int) -> list[float]:
+        return [run["loss"] for run in self.runs.get(cell.key, []) if "loss" in run and run["seed"] == seed]
+
+    def loss_by_seed(self, cell: Cell) -> list[float]:
+        self._require(cell)
+        return [median(self.losses(cell, seed)) for seed in cell.seeds]
+
+    def loss(self, cell: Cell) -> float:
+        return mean(self.loss_by_seed(cell))
+
+    def seconds(self, cell: Cell) -> float:
+        self._require(cell)
+        return median(self.values(cell, "seconds"))
 
     def time_ratio(self, cell: Cell) -> float:
-        return self.median(cell.alone(), "seconds") / self.median(cell, "seconds")
+        return self.seconds(cell.alone()) / self.seconds(cell)
 
     def credit(self, cell: Cell) -> float:
         """Returns the fraction of the steps with which one machine reaches the cell's loss. It is at most 1."""
-        loss = self.median(cell, "loss")
-        return (
-            equivalent_steps(loss, cell.steps, lambda steps: self.median(cell.reference(steps), "loss")) / cell.steps
-        )
+        steps = equivalent_steps(self.loss(cell), cell.steps, lambda steps: self.loss(cell.reference(steps)))
+        return steps / cell.steps
 
     def missing_for(self, cell: Cell) -> Cell | None:
         """Returns the next cell that must run before `cell` has a speed-up."""
         try:
-            self.credit(cell)
+            self.speedup(cell)
         except NotMeasuredError as error:
             return error.cell
         return None
@@ -68,3 +76,15 @@ class Results:
         if not self.missing_for(cell):
             return f"{self.speedup(cell):.2f}x"
         return "failed" if self.failed(cell) and not self.completed(cell) else "not measured"
+
+    def best_of(self, family: str, row: Row) -> Cell | None:
+        cells = [cell for name, cell in row.methods.items() if family_of(name) == family]
+        return max(cells, key=self.score, default=None)
+
+    def score(self, cell: Cell) -> float:
+        """Returns the speed-up as the tables print it. A cell without one ranks last."""
+        return -1 if self.missing_for(cell) else round(self.speedup(cell), 2)
+
+    def _require(self, cell: Cell) -> None:
+        if not self.completed(cell):
+            raise NotMeasuredError(cell)

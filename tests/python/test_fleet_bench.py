@@ -18,16 +18,20 @@ def load(monkeypatch):
     return importlib.import_module
 
 
+def runs_of(seconds, *losses):
+    return [{"seconds": seconds, "loss": loss, "seed": seed} for seed, loss in enumerate(losses, 1)]
+
+
 def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
     overview, row = load("overview"), load("rows").ROWS["real"]
     ddp, lockstep, elastic = row.methods.values()
     results = load("results").Results(
         {
-            row.alone.key: [{"seconds": seconds, "loss": 2} for seconds in (30, 20, 21)],
-            row.alone.reference(90).key: [{"seconds": 1, "loss": 2.5}],
-            ddp.key: [{"seconds": 12, "loss": 1.5}],
-            lockstep.key: [{"error": "timeout"}],
-            elastic.key: [{"seconds": 10.5, "loss": 2.5}],
+            row.alone.key: [run for seconds in (30, 20, 21) for run in runs_of(seconds, 2)],
+            row.alone.reference(90).key: runs_of(1, 2.5),
+            ddp.key: runs_of(12, 1.5),
+            lockstep.key: [{"error": "timeout", "seed": 1}],
+            elastic.key: runs_of(10.5, 2.5),
         }
     )
     assert overview.table(row, results).splitlines()[2:] == [
@@ -39,12 +43,63 @@ def test_a_higher_loss_costs_credit_and_the_tables_show_a_defeat(load):
     assert overview.summary_line(row, results)[1:] == [f"`{elastic.command}`", "1.50x, **slower than DDP**", "1.75x"]
 
 
+def test_several_seeds_are_credited_by_their_mean_loss_and_the_guide_shows_a_defeat(load):
+    row = load("rows").ROWS["long"]
+    asp, dssp, elastic = (row.methods[name] for name in ("ASP", "DynamicSSP", "ElasticBSP"))
+    results = load("results").Results(
+        {
+            row.alone.key: runs_of(60, 1.9),
+            row.reference.key: runs_of(5, 1.9, 1.9, 2.2),
+            asp.reference(375).key: runs_of(4, 2.1, 2.1, 2.4),
+            asp.key: runs_of(20, 2, 2, 2),
+            dssp.key: runs_of(20, 2, 2, 2),
+            elastic.key: runs_of(22.5, 1.9, 2.1, 2.6),
+        }
+    )
+    lines = load("overview").barriers(results).splitlines()
+    assert "| one machine | 60.0 | 2.000 (1.900, 1.900, 2.200) | 100% | 1.00x | 1 |" in lines
+    assert "| ElasticBSP | 22.5 | 2.200 (1.900, 2.100, 2.600) | 75% | 2.00x | 3 |" in lines
+    assert "on 1 of 3 seeds. Its mean loss is 10.0% higher than ASP's, and its time is 12.5% longer." in lines[-2]
+
+
+def test_a_resume_repeats_only_the_seed_that_failed(load, monkeypatch, tmp_path):
+    row, saved = load("rows").ROWS["long"], load("results")
+    cell, measured = row.methods["ASP"], []
+
+    def measure(cell, seed):
+        measured.append((cell, seed))
+        return {"seconds": 20, "loss": 2}
+
+    monkeypatch.setattr(saved, "PATH", tmp_path / "results.json")
+    monkeypatch.setattr(load("measure"), "measure", measure)
+    runs = runs_of(20, 2, 2, 2)
+    runs[1] = {"error": "timeout", "seed": 2}
+    results = saved.Results({cell.key: runs, row.reference.key: runs_of(5, 2, 2, 2)})
+    assert results.speedup_text(cell) == "failed"
+    runpy.run_path(str(ROOT / "bench/fleet/__main__.py"))["measure_rounds"]([cell], 1, results)
+    assert measured == [(cell, 2), (row.alone, 1)]
+
+
+def test_the_long_job_has_the_best_learning_rate_of_one_machine(load):
+    tune, lr = load("tune"), load("rows").LONG_JOB.lr
+    assert lr == tune.best_learning_rate(), "run bench/fleet/tune.py"
+    assert min(tune.saved_losses()) < lr < max(tune.saved_losses())
+
+
+def test_the_long_job_never_trains_on_its_held_out_text(load):
+    torch.manual_seed(1)
+    held_out, training = load("job").load_texts(load("rows").LONG_JOB)
+    trained = bytes(training.flatten().tolist())
+    assert len(held_out) > 500
+    assert not [text for text in map(bytes, held_out.tolist()) if text in trained]
+
+
 def test_a_failed_run_loses_no_other_and_a_resume_repeats_only_that_run(load, monkeypatch, tmp_path):
     row, saved = load("rows").ROWS["real"], load("results")
     ddp, lockstep, elastic = row.methods.values()
     measured = []
 
-    def measure(cell):
+    def measure(cell, seed):
         measured.append(cell)
         return (
             {"error": "timeout"} if cell == ddp else {"seconds": 1, "loss": 2 if cell == elastic else 120 / cell.steps}
@@ -74,7 +129,7 @@ def test_a_pass_takes_the_time_of_its_device(load, monkeypatch):
     assert sum(waits) == pytest.approx(10 + 2 * 0.3 * (0.4 + 0.6 / 2))
 
 
-@pytest.mark.parametrize("name", ["four", "fixed", "large"])
+@pytest.mark.parametrize("name", ["four", "fixed", "large", "long"])
 def test_no_shares_are_faster_than_the_hand_tuned_ones(load, name):
     cell, batch = load("rows").ROWS[name].methods["DDP, hand-tuned shares"], load("rows").BATCH
     devices = [load("device").PacedDevice(cell, host, 0) for host in range(len(cell.slowdowns))]
