@@ -111,10 +111,8 @@ std::vector<Finding> look_at_run(const net::JoinToken& run) {
   std::vector<Finding> findings{{true, cat("the run ", status->value("run", ""), " at ",
                                            run.address, " answers: ", status->value("phase", ""))}};
   const double rate = link->bytes_per_second;
-  findings.push_back(
-      {true, cat("an answer takes ", fixed(1000 * link->answer_seconds, 0),
-                 " ms, and the network carries about ", fixed(8 * rate / 1e6, 0),
-                 " Mbit/s: sending a model of 100 MB takes ", fixed(1e8 / rate, 0), " s")});
+  findings.push_back({true, cat("the link has ", to_string(*link),
+                                ": sending a model of 100 MB takes ", fixed(1e8 / rate, 0), " s")});
   if (status->value("protocol", 0U) != protocol::kProtocolVersion) {
     findings.push_back(
         {false, "the run has another version of Paceline", "install the same on both"});

@@ -54,6 +54,7 @@ std::vector<Machine> ClusterMap::machines(HostId here) const {
                                                 .is_present = is_present(host),
                                                 .bytes_per_second = host.offer.bytes_per_second});
     machine.id = host.id;
+    machine.round_trip = 1e-6 * host.offer.round_trip_microseconds;
     if (main_worker - host.first_worker < host.offer.workers) machine.main_worker = main_worker;
     machine.is_trusted = host.is_trusted;
     if (wants_checkpoints())

@@ -33,6 +33,7 @@ struct Offer {
   // The checkpoints of this run on its disk. The leader keeps this up to date, and clears it if it
   // cannot get them.
   SavedProgress checkpoint = {};
+  std::uint32_t round_trip_microseconds = 0;  // Round trip of its link. 0 means unknown.
   bool operator==(const Offer&) const = default;
 };
 

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <chrono>
+#include <cmath>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -35,7 +36,8 @@ struct CheckpointOptions {
 struct QuorumOptions {
   std::uint32_t machines = 1;
   Duration timeout = std::chrono::minutes(30);
-  Duration grace{};  // Extra wait for further machines that have joined already.
+  Duration grace{};                  // Extra wait for further machines that have joined already.
+  double max_round_trip = HUGE_VAL;  // Seconds. A machine with a longer link gets no extra wait.
 };
 
 struct RecordingOptions {

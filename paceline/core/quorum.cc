@@ -44,6 +44,7 @@ Quorum::Count Quorum::count(const std::function<bool(WorkerId)>& is_ready) const
       has_starting = has_starting || (!is_ready(id) && !ended_.contains(id));
     }
     if (has_starting) ++found.starting;
+    if (has_starting && machine.round_trip < options_.max_round_trip) ++found.awaited;
     if (has_ready && !has_starting) ++found.ready;
   }
   return found;
@@ -55,7 +56,7 @@ bool Quorum::is_met(Outbox& out, const std::function<bool(WorkerId)>& is_ready) 
   const Duration waited = out.now() - *since_;
   const Count now = count(is_ready);
   if (now.ready >= options_.machines) {
-    is_met_ = now.starting == 0 || waited >= options_.grace;
+    is_met_ = now.awaited == 0 || waited >= options_.grace;
     if (!is_met_) out.emit(SetTimer{TimerId::Wake, *since_ + options_.grace});
     if (is_met_ && told_) out.log(Level::Info, cat(now.ready, " machines are ready"));
     return is_met_;

@@ -43,6 +43,7 @@ class Quorum {
   struct Count {
     std::uint32_t ready = 1;  // This host is ready.
     std::uint32_t starting = 0;
+    std::uint32_t awaited = 0;  // The starting machines to which the grace period applies.
     bool operator==(const Count&) const = default;
   };
   Count count(const std::function<bool(WorkerId)>& is_ready) const;

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "paceline/base/text.h"
+
 namespace paceline::core {
 
 std::string_view to_string(Phase phase) {
@@ -30,6 +32,8 @@ std::string_view to_string(AlertKind kind) {
       return "hang";
     case AlertKind::Memory:
       return "memory";
+    case AlertKind::Divergence:
+      return "divergence";
   }
   return "unknown";
 }
@@ -56,6 +60,12 @@ std::string_view to_string(FailureCause cause) {
       return "error";
   }
   return "unknown";
+}
+
+std::string to_string(const LinkStats& link) {
+  const auto short_text = [](double value) { return fixed(value, value < 10 ? 1 : 0); };
+  return cat(short_text(1e3 * link.round_trip), " ms round trip and ",
+             short_text(8e-6 * link.bytes_per_second), " Mbit/s");
 }
 
 std::vector<LayerStats> largest_layers(std::span<const Tensor> tensors,

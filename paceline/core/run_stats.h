@@ -34,7 +34,7 @@ enum class FailureCause : std::uint8_t {
 };
 
 // What an alert is about.
-enum class AlertKind : std::uint8_t { Difference, Outlier, Drift, Hang, Memory };
+enum class AlertKind : std::uint8_t { Difference, Outlier, Drift, Hang, Memory, Divergence };
 
 // These functions return the words that users see in JSON, such as "training" and "signal".
 std::string_view to_string(Phase phase);
@@ -82,6 +82,24 @@ struct Lateness {
   bool operator==(const Lateness&) const = default;
 };
 
+// The link between a worker and the servers or the coordinator, on another host.
+struct LinkStats {
+  double round_trip = 0;        // seconds
+  double bytes_per_second = 0;  // Bandwidth of the slower direction.
+  bool operator==(const LinkStats&) const = default;
+};
+
+std::string to_string(const LinkStats& link);  // "80 ms round trip and 100 Mbit/s"
+
+// On the parameter server, a worker needs `exchange + batch * (fixed + (1 - fixed) * x)` seconds
+// for the share x of a batch.
+struct StepCost {
+  double batch = 0;                  // 0 means unknown.
+  std::optional<double> fixed = {};  // From 0 to 1. Null until it has had parts of two sizes.
+  double exchange = 0;               // All that is not the pass: pull, push, update and encoding.
+  bool operator==(const StepCost&) const = default;
+};
+
 struct WorkerStats {
   enum class State : std::uint8_t { Out, Waiting, Computing, Done, Idle, Late, CatchingUp };
   State state = State::Out;
@@ -97,7 +115,9 @@ struct WorkerStats {
   std::uint64_t limit = 0;   // Maximum samples in its memory at once. 0 means unknown.
   Lateness late = {};
   std::uint64_t pushed_bytes = 0;      // Its part of ByteCounts::pushed.
-  protocol::ScriptTiming timing = {};  // Its script's latest report, under a policy.
+  protocol::ScriptTiming timing = {};  // The main script's latest report, under a policy.
+  StepCost cost = {};
+  std::optional<LinkStats> link = {};  // Null within one host, or if nobody has measured it.
   bool operator==(const WorkerStats&) const = default;
 };
 
@@ -180,6 +200,7 @@ struct ByteCounts {
   std::uint64_t plain = 0;  // Size of the same pushes and pulls in float32, without a code.
   Compression compression = Compression::Float32;  // The parameter server's choice for slow links.
   std::string compression_reason = {};  // One sentence. Empty if the run had nothing to choose.
+  std::string advice = {};              // Which compression would make the run faster, or empty.
   bool operator==(const ByteCounts&) const = default;
 };
 

@@ -111,6 +111,20 @@ Result<std::string> request(const std::string& address, const Credentials& crede
                             const std::string& question, Duration timeout,
                             const std::stop_token& stop = {});
 
+struct AnswerTiming {
+  Duration first_byte{};  // Time from the request's first byte, without opening the connection.
+  // Rate of the second half of the answer, which has the largest bursts. 0 for a short answer.
+  double bytes_per_second = 0;
+};
+struct TimingLimits {
+  Duration enough{};  // Time after which the rest of a long answer is not read.
+  // If most bytes come in bursts, a longer gap is a wait for TCP's window, and does not count.
+  Duration pause{};
+};
+// Like request(), but it only times the answer.
+Result<AnswerTiming> time_request(const JoinToken& run, const std::string& question,
+                                  TimingLimits limits, Duration timeout);
+
 // Succeeds if a gateway at that address proves the key. That gateway needs no routes yet.
 Status probe(const std::string& address, const std::string& key, Duration timeout);
 

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cmath>
 #include <cstdlib>
 #include <utility>
 
@@ -38,18 +39,48 @@ Result<Json> ask_leader(std::string& address, const net::Credentials& credential
   return fail(Code::Unavailable, "the run is choosing a new leader", "try again in a moment");
 }
 
-// A busy machine delays a request, so the faster one of two counts. A time below `trivial` is
-// final.
-Result<double> seconds_for(const net::JoinToken& run, const AskHello& hello, double trivial = 0) {
-  double min_seconds = to_seconds(kDecision);
-  for (int tries = 0; tries == 0 || (tries == 1 && min_seconds >= trivial && min_seconds < 1);
-       ++tries) {
-    const auto began = std::chrono::steady_clock::now();
-    const auto answer = net::request(run.address, {run.token}, to_text(hello), kDecision);
-    if (!answer) return fail(answer.error());
-    min_seconds = std::min(min_seconds, to_seconds(std::chrono::steady_clock::now() - began));
+// Returns the time until the answer begins. A busy machine delays a request, so the fastest one of
+// a few counts. A time below `trivial` is final, and so is one that no delay can explain.
+Result<double> seconds_for(const net::JoinToken& run, const AskHello& hello, double trivial) {
+  constexpr int kMaxTries = 3;
+  double fastest = HUGE_VAL;
+  for (int tries = 0; tries < kMaxTries; ++tries) {
+    const auto timing = net::time_request(run, to_text(hello), {}, kDecision);
+    if (!timing) return fail(timing.error());
+    fastest = std::min(fastest, to_seconds(timing->first_byte));
+    if (fastest < trivial || fastest > 1) break;
   }
-  return min_seconds;
+  return fastest;
+}
+
+Result<double> download_rate(const net::JoinToken& run, double round_trip) {
+  const bool is_long = round_trip >= core::kLongRoundTrip;
+  const net::TimingLimits limits{
+      .enough = from_seconds(0.3 + core::kSlowStartRoundTrips * round_trip),
+      .pause = is_long ? from_seconds(round_trip / 4) : kDecision};
+  const std::string question = to_text(AskHello{0, kMaxAnswerPadding / (is_long ? 1 : 2)});
+  double rate = 0;
+  for (int tries = 0; tries < (is_long ? 1 : 2); ++tries) {
+    const auto timing = net::time_request(run, question, limits, kDecision);
+    if (!timing) return fail(timing.error());
+    rate = std::max(rate, timing->bytes_per_second);
+  }
+  return rate;
+}
+
+// The upload is the slow direction at home. A request is too short to reach the bandwidth of a
+// fast link. So this returns infinity, unless a request takes clearly longer than its slow start.
+Result<double> upload_rate(const net::JoinToken& run, double round_trip) {
+  constexpr double kFirstWindow = 14'000;  // bytes
+  for (const std::size_t bytes : {16'000U, 64'000U, 250'000U}) {
+    const auto size = static_cast<double>(bytes);
+    const double slow_start = std::ceil(std::log2(size / kFirstWindow + 1)) * round_trip;
+    const double slow = 1.5 * slow_start + (bytes < 250'000 ? 0.25 : 0.1);
+    const auto seconds = seconds_for(run, {bytes, 0}, slow);
+    if (!seconds) return fail(seconds.error());
+    if (*seconds >= slow) return size / (*seconds - round_trip);
+  }
+  return HUGE_VAL;
 }
 
 // A host listens beyond the loopback only if the run does.
@@ -112,31 +143,16 @@ Result<Json> ask_for_frames(net::JoinToken run, const Json& question, Duration t
   return ask_leader(run.address, {run.token}, AskFrames{question}, timeout, stop);
 }
 
-// An empty request measures the latency. Longer ones measure the upload, which is the slow
-// direction at home. A request is too short for a fast link, so a long answer measures that.
-Result<LinkSpeed> measure_link(const net::JoinToken& run) {
-  constexpr double kEnoughSeconds = 0.1;
-  constexpr double kSlowSeconds = 0.25;
-  const auto empty = seconds_for(run, {});
-  if (!empty) return fail(empty.error());
-  LinkSpeed speed{.answer_seconds = *empty};
-  // The short requests end the measurement of a very slow link. Their time must be well above the
-  // round trips of TCP's slow start.
-  const double slow = 2 * *empty + kSlowSeconds;
-  for (const std::size_t bytes : {16'000U, 64'000U}) {
-    const auto seconds = seconds_for(run, {bytes, 0}, slow);
-    if (!seconds) return fail(seconds.error());
-    speed.bytes_per_second = static_cast<double>(bytes) / std::max(*seconds - *empty, 1e-3);
-    if (*seconds > slow) return speed;
-  }
-  for (const AskHello hello : {AskHello{250'000, 0}, AskHello{0, kMaxAnswerPadding}}) {
-    const auto seconds = seconds_for(run, hello);
-    if (!seconds) return fail(seconds.error());
-    const auto bytes = static_cast<double>(hello.padding + hello.answer_padding);
-    speed.bytes_per_second = bytes / std::max(*seconds - *empty, 1e-3);
-    if (*seconds - *empty > kEnoughSeconds) break;
-  }
-  return speed;
+// Hosts that join together share the run's link, and each one then measures only its share. The
+// coordinator corrects that from the run's own transfers.
+Result<core::LinkStats> measure_link(const net::JoinToken& run) {
+  const auto round_trip = seconds_for(run, {}, core::kLongRoundTrip / 10);
+  if (!round_trip) return fail(round_trip.error());
+  const auto upload = upload_rate(run, *round_trip);
+  if (!upload) return fail(upload.error());
+  const auto download = download_rate(run, *round_trip);
+  if (!download) return fail(download.error());
+  return core::LinkStats{*round_trip, std::min(*upload, *download)};
 }
 
 std::string machine_name() {
@@ -155,16 +171,18 @@ Result<Admission> ask_to_join(const net::JoinToken& run, const Application& appl
     return fail(Code::InvalidArgument, port.error().what, port.error().fix, port.error().where);
   const auto offered = offered_address(**port, application);
   if (!offered) return fail(offered.error());
-  const LinkSpeed link = measure_link(run).value_or(LinkSpeed{});
-  AskJoin join{.protocol = protocol::kProtocolVersion,
-               .script_sha256 = application.script_sha256,
-               .offer = {.name = machine_name(),
-                         .key = (*port)->identity().fingerprint(),
-                         .address = *offered,
-                         .workers = application.workers,
-                         .memory_bytes = os::free_memory(),
-                         .bytes_per_second = static_cast<std::uint64_t>(link.bytes_per_second),
-                         .is_secondary = application.is_secondary}};
+  const core::LinkStats link = measure_link(run).value_or(core::LinkStats{});
+  AskJoin join{
+      .protocol = protocol::kProtocolVersion,
+      .script_sha256 = application.script_sha256,
+      .offer = {.name = machine_name(),
+                .key = (*port)->identity().fingerprint(),
+                .address = *offered,
+                .workers = application.workers,
+                .memory_bytes = os::free_memory(),
+                .bytes_per_second = static_cast<std::uint64_t>(link.bytes_per_second),
+                .is_secondary = application.is_secondary,
+                .round_trip_microseconds = static_cast<std::uint32_t>(1e6 * link.round_trip)}};
   join.signature = (*port)->identity().sign(text_to_sign(join.offer, run.token));
   if (application.find_checkpoints) {
     const OwnCheckpoints own =

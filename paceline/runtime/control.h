@@ -10,6 +10,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/cluster/cluster_map.h"
+#include "paceline/core/run_stats.h"
 #include "paceline/net/gateway.h"
 #include "paceline/protocol/handshake.h"
 #include "paceline/report/json_field.h"
@@ -48,12 +49,8 @@ Result<report::Json> ask_for_history(net::JoinToken run, Duration timeout,
 Result<report::Json> ask_for_frames(net::JoinToken run, const report::Json& question,
                                     Duration timeout, const std::stop_token& stop = {});
 
-struct LinkSpeed {
-  double answer_seconds = 0;
-  double bytes_per_second = 0;
-};
-// Exchanges up to 9 MB with that host, and half a megabyte on a slow link.
-Result<LinkSpeed> measure_link(const net::JoinToken& run);
+// Measures the link to that host. It exchanges up to 9 MB, and far less on a slow link.
+Result<core::LinkStats> measure_link(const net::JoinToken& run);
 
 struct OwnCheckpoints {
   core::SavedProgress of_this_run = {};  // See core::agent::Offer::checkpoint.
@@ -80,7 +77,7 @@ struct Admission {
   std::string config;   // The first host's RunSpec as TOML.
   std::string notice;   // Why this host only dials out, for the user. May be empty.
   std::string address;  // Address through which this host has joined.
-  LinkSpeed link;
+  core::LinkStats link;
   // Only run_host() needs the rest.
   std::string job_id;
   protocol::Secret secret{};

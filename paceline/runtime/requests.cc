@@ -72,6 +72,7 @@ Json json_of(const AskJoin& join) {
           {"workers", offer.workers},
           {"memory_bytes", offer.memory_bytes},
           {"bytes_per_second", offer.bytes_per_second},
+          {"round_trip_microseconds", offer.round_trip_microseconds},
           {"is_secondary", offer.is_secondary}};
 }
 Json json_of(const core::agent::StopRun& stop) { return {{"ask", "stop"}, {"who", stop.who}}; }
@@ -92,7 +93,9 @@ Result<Request> parse_join(const Json& json) {
                          .bytes_per_second = whole_number<std::uint64_t>(json, "bytes_per_second"),
                          .is_secondary = field(json, "is_secondary") == true,
                          .checkpoint = {whole_number<std::uint64_t>(json, "saved_weights"),
-                                        whole_number<std::uint64_t>(json, "saved_optimizer")}},
+                                        whole_number<std::uint64_t>(json, "saved_optimizer")},
+                         .round_trip_microseconds =
+                             whole_number<std::uint32_t>(json, "round_trip_microseconds")},
                .signature = short_text(json, "signature", kMaxSentence),
                .checkpoint = {short_text(json, "checkpoint_folder", kMaxSentence),
                               whole_number<std::uint64_t>(json, "checkpoint_progress")}};

@@ -14,7 +14,7 @@
 // A request to a host's gateway, and its answer, are JSON objects. Nobody trusts either of them.
 namespace paceline::runtime {
 
-inline constexpr std::size_t kMaxAnswerPadding = 4'000'000;
+inline constexpr std::size_t kMaxAnswerPadding = 8'000'000;
 
 // The host says who it is, and what the run trains. Its caller measures the link with the paddings.
 struct AskHello {

@@ -86,7 +86,8 @@ agent::Offer Hosts::offer_of(Site site) const {
           .address = topology_.is_reachable(site) ? machine : "",
           .workers = plan.workers,
           .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale),
-          .checkpoint = checkpoint ? checkpoint->saved_progress() : core::SavedProgress{}};
+          .checkpoint = checkpoint ? checkpoint->saved_progress() : core::SavedProgress{},
+          .round_trip_microseconds = static_cast<std::uint32_t>(2e6 * to_seconds(link.latency))};
 }
 
 Site Hosts::first_site_of(Site site) const {

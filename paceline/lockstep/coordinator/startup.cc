@@ -13,12 +13,15 @@ namespace {
 constexpr Duration kRegather = std::chrono::seconds(2);
 
 // A machine that is still starting may be very slow. By default the first step waits only for those
-// that are ready within a few seconds.
+// that are ready within a few seconds. It does not wait for a machine across a long link, which is
+// calibrated while the others train (Scheduler::may_be_planned).
 QuorumOptions quorum_of(const Options& options) {
   constexpr Duration kTogether = std::chrono::seconds(3);
   QuorumOptions quorum = options.quorum;
   const bool wants_all = choices_of(options).wants_all_workers() || !options.takes_over;
-  if (!wants_all) quorum.grace = std::min(quorum.grace, kTogether);
+  if (wants_all) return quorum;
+  quorum.grace = std::min(quorum.grace, kTogether);
+  quorum.max_round_trip = kLongRoundTrip;
   return quorum;
 }
 

@@ -28,6 +28,7 @@ struct Link {
   Source source = Source::Probes;  // of the estimate
 
   double seconds(double bytes) const { return round_trip + bytes * seconds_per_byte; }
+  bool is_long() const { return round_trip >= kLongRoundTrip; }
 };
 
 struct Candidate {

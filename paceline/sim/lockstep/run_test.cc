@@ -120,6 +120,20 @@ TEST(Lockstep, LosesLittleToAMachineThatDoesNotHelp) {
   EXPECT_EQ(run_well(far, 0.95).stats.lockstep->mode, Mode::Alone);
 }
 
+TEST(Lockstep, AMachineAcrossALongLinkDoesNotDelayTheFirstSteps) {
+  lockstep::Setup setup = with_slowdowns({1, 1});
+  setup.run.workers = 1;
+  setup.run.quorum.grace = std::chrono::seconds(15);
+  setup.program.padding = 250'000;
+  setup.program.can_add_dry_runs = true;
+  const auto third_step = [&](std::vector<HostSpec> hosts) {
+    setup.cluster.hosts = std::move(hosts);
+    return to_seconds(run(setup).steps_ended.at(2).second);
+  };
+  const HostSpec far{.link = LinkOptions{std::chrono::milliseconds(100), 12'500'000}};
+  EXPECT_NEAR(third_step({{}, far}), third_step({{}}), 0.1);
+}
+
 TEST(Lockstep, AuditsAtTheStartAfterTenStepsNearTheEndAndRarelyBetween) {
   for (const bool can_add_dry_runs : {false, true}) {
     lockstep::Setup setup = with_slowdowns({1, 1, 3});

@@ -66,6 +66,7 @@ void Scheduler::follow(const std::vector<protocol::Finding>& findings) {
 void Scheduler::take(WorkerId worker, const protocol::Probe& answer) {
   const double before = run_.links.of(worker).seconds_per_byte;
   const bool has_changed = run_.links.take(worker, answer, replication_.snapshots.model_bytes());
+  if (run_.links.is_known(worker)) run_.metrics.set_link(worker, run_.links.of(worker));
   if (!has_changed || (plan_.shares.size() > 1 && !plan_.shares.contains(worker))) return;
   planner_input_.corrections = {};
   // A probe on a busy link may be off by a half, so only a large change ends a pause.
@@ -360,6 +361,7 @@ bool Scheduler::may_be_planned(const Candidate& worker, std::span<const Candidat
   }
   // Before a new phase or coordinator, the links have carried gradients already.
   if (!worker.is_remote || exchanges_gradients(run_.progress.mode())) return true;
+  if (worker.link.is_long()) return false;  // Its messages alone would delay the first steps.
   double exchange = static_cast<double>(all.size() - 1) *
                     worker.link.seconds(planner_input_.bytes(planner_input_.lossless()));
   if (!planner_input_.backend(all).empty())

@@ -21,6 +21,11 @@ constexpr Duration kLongestWaitForProbe = std::chrono::seconds(5);
 
 }  // namespace
 
+void Links::add_measured(WorkerId worker, const Machine& host) {
+  const Link link{host.round_trip, 1 / static_cast<double>(host.bytes_per_second)};
+  known_[worker] = {link, link};
+}
+
 void Links::measure(WorkerId worker, bool is_urgent) {
   known_.erase(worker);
   waiting_[worker] = out_.now() + (is_urgent ? Duration{} : kLongestWaitForProbe);
@@ -88,13 +93,15 @@ bool Links::take(WorkerId worker, const protocol::Probe& answer, std::size_t mod
   const double transfer = std::max(last.seconds - last.round_trip, 1e-9);
   const double before = last.previous_seconds - last.round_trip;
   const double expected = before * bytes / std::max(1.0, static_cast<double>(last.previous_bytes));
+  // A probe must outlast the round trips in which TCP widens its window in both directions.
+  const double long_probe = std::max(kLongProbe, kSlowStartRoundTrips * last.round_trip);
   if (last.bytes == 0) {
-    const double first = is_known(worker) ? kLongProbe / 6 / of(worker).seconds_per_byte : 0;
+    const double first = is_known(worker) ? long_probe / 6 / of(worker).seconds_per_byte : 0;
     grow(worker, last, std::clamp(first, kFirstProbe, max_probe / 4));
-  } else if (last.previous_bytes == 0 || (transfer < kLongProbe && 2 * bytes <= max_probe)) {
+  } else if (last.previous_bytes == 0 || (transfer < long_probe && 2 * bytes <= max_probe)) {
     grow(worker, last,
-         std::min(max_probe, bytes * std::clamp(1.2 * kLongProbe / transfer, 2.0, 4.0)));
-  } else if (!is_repeated && transfer > kAgreement * expected * (before < kLongProbe ? 1 : 2)) {
+         std::min(max_probe, bytes * std::clamp(1.2 * long_probe / transfer, 2.0, 4.0)));
+  } else if (!is_repeated && transfer > kAgreement * expected * (before < long_probe ? 1 : 2)) {
     probe(worker, last);
   } else {
     return conclude(worker, last);

@@ -25,6 +25,8 @@ class Links {
   std::uint64_t window_bytes(WorkerId worker) const;  // For a transfer over its link.
 
   void add_local(WorkerId worker) { known_[worker] = {}; }
+  // Takes the figures that the worker's host has measured when it joined. Reviews check them.
+  void add_measured(WorkerId worker, const Machine& host);
   void measure(WorkerId worker, bool is_urgent);  // An urgent probe does not wait for its turn.
   void cancel(WorkerId worker);
   // Measures a known link again, if that is due. Exchanges share a busy link with the probes.

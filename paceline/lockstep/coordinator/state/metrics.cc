@@ -87,6 +87,7 @@ void Metrics::set_plan(const Plan& plan, std::span<const Candidate> candidates) 
     const bool is_in = plan.shares.contains(worker.id);
     set_state(worker.id, is_in ? State::Computing : State::Idle);
     of(worker.id).share = is_in ? plan.shares.at(worker.id) : 0;
+    if (worker.is_remote) set_link(worker.id, worker.link);
   }
 }
 

@@ -64,6 +64,9 @@ class Metrics {
   // ---- workers
   void resize(std::size_t ranks) { stats_.workers.resize(ranks); }
   void set_state(WorkerId worker, State state) { of(worker).state = state; }
+  void set_link(WorkerId worker, const Link& link) {
+    of(worker).link = {link.round_trip, 1 / link.seconds_per_byte};
+  }
   void clear_share(WorkerId worker) { of(worker).share = 0; }
   void clear_memory_limit(WorkerId worker) { of(worker).limit = 0; }
   void count_round(WorkerId worker, std::uint64_t steps, double step_seconds,
