@@ -31,6 +31,8 @@ DELAYS = (
     r"the run waits for late workers",
     r"the network is too slow",
     r"this run is slower than one machine",
+    r"the network limits this run",
+    r"network: ",
     r".* has been silent for ",
 )
 # These may have many consequences, so the run is not calm.

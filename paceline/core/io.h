@@ -41,7 +41,8 @@ struct Started {};  // A role's first input.
 struct Received {
   NodeId from;  // The sender, as proven by the connection's handshake.
   protocol::Message message;
-  Payload payload;  // Null if the message has none.
+  Payload payload;     // Null if the message has none.
+  Duration arrival{};  // Time from the payload's first byte to its last one. 0 means unknown.
 };
 
 // These two say that a link to the node has come up, or has broken. The driver reconnects the side

@@ -39,6 +39,7 @@ Status BucketReceiver::add(const protocol::PushBucket& bucket, const Payload& by
     return fail(Code::Corruption, "a bucket of the wrong size");
   const std::uint64_t end = bucket.offset + size_of(bytes);
   if (end == bucket.total) {
+    arrival_ = {};
     try {
       payload_ = pool.take(bucket.total);
     } catch (const std::bad_alloc&) {

@@ -7,6 +7,7 @@
 
 #include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
+#include "paceline/base/time.h"
 #include "paceline/protocol/messages.h"
 
 // A backward pass completes a gradient from its end, and the link would be idle meanwhile. So a
@@ -39,9 +40,13 @@ class BucketReceiver {
   Status add(const protocol::PushBucket& bucket, const Payload& bytes, std::uint64_t max_bytes,
              BufferPool& pool);
   Payload take();  // Returns null unless a payload is complete.
+  // The time in which the payload's buckets have arrived, without the pauses between them.
+  void add_arrival(Duration time) { arrival_ += time; }
+  Duration arrival() const { return arrival_; }
 
  private:
   MutablePayload payload_;
+  Duration arrival_{};
   std::size_t missing_ = 0;  // bytes
 };
 

@@ -75,6 +75,7 @@ void Connection::on_read(const ErrorCode& error, std::size_t n) {
   if (state_ == State::Authenticating) {
     on_handshake_bytes(std::span(small_).first(n));
   } else if (state_ == State::Up) {
+    if (!reader_->mid_frame()) frame_began_at_ = read_at_;
     reader_->commit(n);
     take_frames();
   }
@@ -111,7 +112,8 @@ void Connection::take_frames() {
       (*frame)->payload = std::move(*payload);
     }
     setup_.counters.payload_bytes_in += size_of((*frame)->payload);
-    owner_->on_frame(*this, std::move(**frame));
+    const Duration arrival = read_at_ - std::exchange(frame_began_at_, read_at_);
+    owner_->on_frame(*this, std::move(**frame), arrival);
   }
 }
 

@@ -44,7 +44,8 @@ class Connection : public std::enable_shared_from_this<Connection> {
    public:
     virtual ~Owner() = default;
     virtual void on_authenticated(Connection& connection) = 0;
-    virtual void on_frame(Connection& connection, protocol::Frame frame) = 0;
+    // `arrival` is the time from the frame's first byte to its last one.
+    virtual void on_frame(Connection& connection, protocol::Frame frame, Duration arrival) = 0;
     // The connection broke, by itself or by break_later(). abandon() prevents this call.
     virtual void on_closed(Connection& connection, const Error& why) = 0;
   };
@@ -143,6 +144,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
   bool writing_ = false;
   std::vector<asio::const_buffer> gathered_;
   std::chrono::steady_clock::time_point read_at_;
+  std::chrono::steady_clock::time_point frame_began_at_;
   std::chrono::steady_clock::time_point
       written_at_;  // Also reset when the outbox stops being empty.
 };

@@ -79,7 +79,7 @@ class Transport::Impl final : public Connection::Owner, public std::enable_share
   const AtomicCounters& counters() const { return counters_; }
 
   void on_authenticated(Connection& connection) override;
-  void on_frame(Connection& connection, protocol::Frame frame) override;
+  void on_frame(Connection& connection, protocol::Frame frame, Duration arrival) override;
   void on_closed(Connection& connection, const Error& why) override;
 
  private:
@@ -340,7 +340,7 @@ void Transport::Impl::on_authenticated(Connection& connection) {
   if (authenticated->up() && handlers_.on_up) handlers_.on_up(peer);
 }
 
-void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
+void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame, Duration arrival) {
   const NodeId peer = connection.peer();
   if (frame.type == protocol::kRefusal) {
     const auto* why = reinterpret_cast<const char*>(frame.head.data());
@@ -357,12 +357,14 @@ void Transport::Impl::on_frame(Connection& connection, protocol::Frame frame) {
     const Status added =
         connection.buckets_in().add(*bucket, frame.payload, max_bytes, setup_.pool);
     if (!added) connection.refuse(added.error().what);
-    return;
+    return connection.buckets_in().add_arrival(arrival);
   }
-  if (std::holds_alternative<protocol::Push>(*message) && !frame.payload)
+  if (std::holds_alternative<protocol::Push>(*message) && !frame.payload) {
+    arrival = connection.buckets_in().arrival();
     frame.payload = connection.buckets_in().take();
+  }
   if (handlers_.on_message) {
-    handlers_.on_message(peer, std::move(*message), std::move(frame.payload));
+    handlers_.on_message(peer, std::move(*message), std::move(frame.payload), arrival);
   }
 }
 

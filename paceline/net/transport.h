@@ -49,7 +49,9 @@ enum class LogLevel : std::uint8_t { Debug, Info, Warning, Error };
 
 // Handlers run on the loop's thread, never inside a call of Transport. They must not destroy it.
 struct Handlers {
-  std::function<void(NodeId from, protocol::Message message, Payload payload)> on_message;
+  // `arrival` is the time from the message's first byte to its last one.
+  std::function<void(NodeId from, protocol::Message message, Payload payload, Duration arrival)>
+      on_message;
   std::function<void(NodeId peer)> on_up;
   // `refused` means that a message could not be decoded or was too large. The same message would
   // break the next link too.

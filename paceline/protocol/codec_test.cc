@@ -141,7 +141,7 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Push{.hyperparameters = {{std::numeric_limits<float>::infinity()}}},
       Push{.hyperparameters = {{.skipped = {2, 1}}}},
       Decide{.updates = {{.backdating = Backdating{.rate = 0}}}},
-      ScriptTiming{.step_seconds = -1},
+      ScriptTiming{.side_seconds = -1},
       Assign{.encoding = {static_cast<Compression>(6)}},
       Push{.compression = {Compression::LowRank, CompressionSpec::kMaxRank + 1}},
       Configure{.optimizer_configs = {{"sgd"}}, .tensors = {{0, 1}}},

@@ -346,6 +346,14 @@ struct Dropped {
   bool operator==(const Dropped&) const = default;
 };
 
+// The receiver of a payload has timed it from its first byte to its last one. That time includes
+// neither the link's round trip nor any computation. Both fields are 0 if it is unknown.
+struct Arrival {
+  std::uint64_t bytes = 0;
+  std::uint64_t nanoseconds = 0;
+  bool operator==(const Arrival&) const = default;
+};
+
 // A server tells the coordinator that it holds a push. Fields with the names of Push come from
 // there. `decided` and `repeated` save a separate Decided.
 struct Held {
@@ -356,6 +364,7 @@ struct Held {
   std::uint64_t failed = 0;
   double norm = 0;
   Reduction reduction = {};
+  Arrival arrival = {};
   bool operator==(const Held&) const = default;
 };
 
@@ -423,7 +432,7 @@ struct Progress {
   Incarnation incarnation = 0;
   Step step = 0;
   float loss = 0;
-  std::uint64_t compute_nanoseconds = 0;
+  std::uint64_t compute_nanoseconds = 0;  // For a script, only the script's own time.
   // Payload bytes since the last report, with repetitions.
   std::uint64_t pushed_bytes = 0;
   std::uint64_t pulled_bytes = 0;
@@ -431,15 +440,15 @@ struct Progress {
   std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
   std::uint64_t plain_pulled_bytes = 0;   // Size of the same pulls in float32.
   std::uint32_t gradients = 1;  // Batches that the step has computed. Only a code has several.
+  Arrival pull = {};            // All shards of the step's parameters together.
   bool operator==(const Progress&) const = default;
 };
 
-// A script's worker tells the coordinator now and then how long its script would take alone. Only
-// the run's speed-up depends on this.
+// The main script's worker tells the coordinator now and then what the script does beside its
+// steps. Only the run's speed-up depends on this.
 struct ScriptTiming {
-  double step_seconds = 0;  // Time of a step with the whole batch. 0 means unknown.
   double side_seconds = 0;  // Total of the work beside the steps, such as validating and saving.
-  double run_seconds = 0;   // Time since the main script's first batch. 0 on other workers.
+  double run_seconds = 0;   // Time since the main script's first batch.
   bool operator==(const ScriptTiming&) const = default;
 };
 

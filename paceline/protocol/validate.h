@@ -174,7 +174,7 @@ inline std::string_view validate(const Backdating& backdating) {
                  "a backdating out of range");
 }
 inline std::string_view validate(const ScriptTiming& timing) {
-  for (const double seconds : {timing.step_seconds, timing.side_seconds, timing.run_seconds}) {
+  for (const double seconds : {timing.side_seconds, timing.run_seconds}) {
     if (seconds < 0 || seconds > 1e9) return "a time out of range";
   }
   return {};

@@ -1,6 +1,7 @@
 #include "paceline/python_bridge/exchange.h"
 
 #include <algorithm>
+#include <chrono>
 #include <utility>
 
 #include "paceline/base/wait.h"
@@ -42,24 +43,13 @@ std::optional<Exchange::Answer> Exchange::urgent() {
 
 Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions) {
   const MutexLock lock(mutex_);
-  if (!waits_since_) waits_since_ = Clock::now();
   while (true) {
     if (const auto answer = urgent()) return *answer;
     if (task_ == Task::Step || task_ == Task::Hold) break;
     if (changed_.wait_for(mutex_, kMaxWait) == std::cv_status::timeout) return Answer::Wait;
   }
-  const auto now = Clock::now();
-  waited_ += now - waits_since_.value_or(now);
-  waits_since_.reset();
   positions = positions_;
-  if (positions_.begin >= until) {  // What the script does between two epochs is no part of a step.
-    began_.reset();
-    return Answer::Return;
-  }
-  if (!began_) {
-    began_ = now;
-    waited_ = {};
-  }
+  if (positions_.begin >= until) return Answer::Return;
   return task_ == Task::Hold ? Answer::Hold : Answer::Train;
 }
 
@@ -110,14 +100,11 @@ void Exchange::report(protocol::Finding finding) {
 }
 
 void Exchange::end_step(std::vector<protocol::Hyperparameters> hyperparameters,
-                        const protocol::Reduction& reduction) {
+                        const protocol::Reduction& reduction, Duration took) {
   const MutexLock lock(mutex_);
   last_.hyperparameters = std::move(hyperparameters);
   last_.reduction = reduction;
-  const auto now = Clock::now();
-  last_.took = std::max<Duration>(now - began_.value_or(now) - waited_, Duration{1});
-  waited_ = {};
-  began_ = now;
+  last_.took = std::max(took, Duration{1});
   finish(Task::Step);
 }
 

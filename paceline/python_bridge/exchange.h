@@ -1,6 +1,5 @@
 #pragma once
 
-#include <chrono>
 #include <cstdint>
 #include <optional>
 #include <span>
@@ -56,9 +55,10 @@ class Exchange final : public core::ps::Trainer {
       PACELINE_EXCLUDES(mutex_);
   void announce(std::uint64_t offset) PACELINE_EXCLUDES(mutex_);
   // The script has trained the batch of next(), and has written its whole gradient. It gives the
-  // hyperparameters of each parameter group, or none if the gradient is not finite.
+  // hyperparameters of each parameter group, or none if the gradient is not finite. `took` is the
+  // time that the script would also need for these samples without Paceline.
   void end_step(std::vector<protocol::Hyperparameters> hyperparameters,
-                const protocol::Reduction& reduction) PACELINE_EXCLUDES(mutex_);
+                const protocol::Reduction& reduction, Duration took) PACELINE_EXCLUDES(mutex_);
   void report(protocol::Finding finding)
       PACELINE_EXCLUDES(mutex_);  // It leaves with the next push.
   // The script makes no more steps and waits for the run's end.
@@ -95,7 +95,6 @@ class Exchange final : public core::ps::Trainer {
                                                  core::ps::Shards gradient) override;
 
  private:
-  using Clock = std::chrono::steady_clock;
   enum class Task : std::uint8_t { None, Step, Read, Write, Hold };
 
   // Returns what the script must do before anything else.
@@ -123,10 +122,6 @@ class Exchange final : public core::ps::Trainer {
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
   core::ps::ForScript news_ PACELINE_GUARDED_BY(mutex_);
-  // The step began at this time. Between two of the script's loops no step is under way.
-  std::optional<Clock::time_point> began_ PACELINE_GUARDED_BY(mutex_);
-  std::optional<Clock::time_point> waits_since_ PACELINE_GUARDED_BY(mutex_);
-  Duration waited_ PACELINE_GUARDED_BY(mutex_){};  // The script's waiting time since began_.
   core::ps::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };
 

@@ -66,7 +66,7 @@ TEST_F(ExchangeTest, TheWorkerWaitsForTheScriptAndTheScriptForTheWorker) {
   EXPECT_EQ(next(), Answer::Train);
   EXPECT_EQ(position_.begin, 13U);
   EXPECT_THAT(model_, ElementsAre(10, 20, 30));
-  exchange_.end_step({{.rate = 0.25F}}, {});
+  exchange_.end_step({{.rate = 0.25F}}, {}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
   EXPECT_EQ(exchange_.ending().why, "enough");
@@ -86,7 +86,7 @@ TEST_F(ExchangeTest, AGradientComesWithItsLearningRates) {
   EXPECT_THAT(first, ElementsAre(1, 2, 3));
   exchange_.write(1, model_.data(), 2);
   exchange_.write(0, nullptr, 1);
-  exchange_.end_step({{.rate = 0.25F}}, {});
+  exchange_.end_step({{.rate = 0.25F}}, {}, {});
   EXPECT_EQ(next(), Answer::Over);
   worker.join();
   EXPECT_THAT(gradient, ElementsAre(0, 1, 2));
@@ -103,7 +103,7 @@ TEST_F(ExchangeTest, TheLoaderLearnsWhichBatchesComeAfterTheCurrentOne) {
   exchange_.leased({});
   EXPECT_THAT(upcoming(9), ElementsAre()) << "the coordinator is gone";
   cancelled_ = true;
-  exchange_.end_step({{.rate = 0.25F}}, {});
+  exchange_.end_step({{.rate = 0.25F}}, {}, {});
   worker.join();
 }
 

@@ -196,7 +196,7 @@ std::optional<double> script_speedup_of(const core::RunStats& stats) {
   double side_steps = 0;
   double steps_per_second = 0;  // of all workers together
   for (const core::WorkerStats& worker : stats.workers) {
-    const double step = worker.timing.step_seconds;
+    const double step = worker.cost.batch;
     if (step == 0) continue;
     fastest_step = std::min(fastest_step.value_or(step), step);
     steps_per_second += 1 / step;
@@ -248,6 +248,27 @@ std::uint64_t batches_of(const store::RunSpec& config, const core::RunStats& sta
 }
 
 Json machine_json(const core::WorkerStats& worker) { return or_null(worker.machine); }
+
+Json links_json(const core::RunStats& stats) {
+  return list_of(stats.workers, [](const core::WorkerStats& worker) -> Json {
+    if (!worker.link) return nullptr;
+    return {{"round_trip_seconds", worker.link->round_trip},
+            {"bytes_per_second", worker.link->bytes_per_second}};
+  });
+}
+
+// Describes the slowest link, if it is long or limits the run.
+std::string links_text(const core::RunStats& stats) {
+  core::LinkStats slowest{.bytes_per_second = HUGE_VAL};
+  for (const core::WorkerStats& worker : stats.workers) {
+    if (!worker.link) continue;
+    slowest.round_trip = std::max(slowest.round_trip, worker.link->round_trip);
+    slowest.bytes_per_second = std::min(slowest.bytes_per_second, worker.link->bytes_per_second);
+  }
+  if (slowest.round_trip < core::kLongRoundTrip && stats.bytes.advice.empty()) return {};
+  return cat(core::to_string(slowest), " on the slowest link",
+             stats.bytes.advice.empty() ? "" : ". ", stats.bytes.advice);
+}
 
 Json alerts_json(const core::RunStats& stats) {
   return list_of(stats.alerts, [&](const core::Alert& alert) -> Json {
@@ -435,6 +456,7 @@ Json training_json(const store::RunSpec& config, const core::RunStats& stats,
   out["compression"] = lockstep ? Json() : Json(compression::to_string(stats.bytes.compression));
   out["compression_reason"] = or_null(stats.bytes.compression_reason);
   out["bytes"] = bytes_json(config, stats);
+  out["links"] = links_json(stats);
   out["layers"] = list_of(stats.model.layers, layer_json);
   out["batches"] = batches_of(config, stats);
   out["samples"] = or_null(samples_of(config, stats));
@@ -536,6 +558,7 @@ std::vector<std::string> outcome_lines(const store::RunSpec& config, const core:
     add_detail("traffic:", cat("saved ", saved));
   add_detail("time:", text(field(training, "time"), "text"));
 
+  add_line(lines, "network:", links_text(stats));
   add_line(lines, "stalls:", stalls_text(training));
   if (!stats.alerts.empty())
     add_line(lines, "alerts:", cat("`paceline status` lists ", stats.alerts.size()));

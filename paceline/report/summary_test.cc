@@ -213,8 +213,8 @@ TEST(SummaryTest, TheSpeedUpIsAFactOnlyForExactSteps) {
   stats.training = true;
   stats.samples = {.applied = 20};
   // The slower main script has validated for 4 s. Alone, the faster one needs 20 * 0.8 + 2 s.
-  stats.workers = {{.timing = {.step_seconds = 1.6, .side_seconds = 4, .run_seconds = 15}},
-                   {.timing = {.step_seconds = 0.8}}};
+  stats.workers = {{.timing = {.side_seconds = 4, .run_seconds = 15}, .cost = {.batch = 1.6}},
+                   {.cost = {.batch = 0.8}}};
   EXPECT_EQ(speedup_text(summary_json(script, stats, {})),
             "at most 1.20x (estimated, vs. the fastest machine alone)");
   stats.workers[0].timing.side_seconds = 14;

@@ -66,8 +66,8 @@ Driver::~Driver() = default;
 net::Handlers Driver::handlers() {
   return {
       .on_message =
-          [this](NodeId from, protocol::Message message, Payload payload) {
-            feed(core::Received{from, std::move(message), std::move(payload)});
+          [this](NodeId from, protocol::Message message, Payload payload, Duration arrival) {
+            feed(core::Received{from, std::move(message), std::move(payload), arrival});
           },
       .on_up = [this](NodeId peer) { feed(core::PeerUp{peer}); },
       .on_down =

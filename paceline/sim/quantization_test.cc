@@ -33,11 +33,11 @@ double float32_share(const core::RunStats& stats) {
   return (mean - kQuantizedBytes) / (8192 - kQuantizedBytes);
 }
 
-std::vector<std::string> slowdown_warnings(const TestScenario& scenario) {
+std::vector<std::string> slowdown_warnings(const TestScenario& scenario,
+                                           const char* words = "slower than one machine") {
   std::vector<std::string> lines = run(scenario, {.keep_log = true}).log;
-  std::erase_if(lines, [](const std::string& line) {
-    return line.find("slower than one machine") == std::string::npos;
-  });
+  std::erase_if(lines,
+                [&](const std::string& line) { return line.find(words) == std::string::npos; });
   return lines;
 }
 
@@ -140,6 +140,19 @@ TEST(SlowdownWatch, WarnsOnceAndNamesTheCause) {
   EXPECT_THAT(slowdown_warnings(scenario), IsEmpty());
   scenario.speeds.push_back({.step = milliseconds(800)});
   EXPECT_THAT(slowdown_warnings(scenario), ElementsAre(HasSubstr("waits for slower ones")));
+}
+
+TEST(SlowdownWatch, RecommendsTheCodecForANarrowLinkButNotForALongOne) {
+  const auto advice = [](const TestScenario& scenario) {
+    return slowdown_warnings(scenario, "--compression lowrank:4");
+  };
+  TestScenario scenario = two_hosts("asp", 30'000);
+  EXPECT_THAT(advice(scenario), ElementsAre(HasSubstr("limits this run, with 2.0 ms round trip")));
+  scenario.hosts[1].link = LinkOptions{milliseconds(100), 2'500'000};
+  EXPECT_THAT(advice(scenario), IsEmpty());
+  scenario = two_hosts("asp", 30'000);
+  scenario.run.compression = Compression::LowRank;
+  EXPECT_THAT(advice(scenario), IsEmpty());
 }
 
 }  // namespace paceline::sim::quantization_test

@@ -449,10 +449,10 @@ class PolicyWorker:
 
     def announce(self, offset: int) -> None: ...
 
-    def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float) -> None:
+    def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float, seconds: float) -> None:
         """An empty list of groups says that the gradient is not finite."""
 
-    def report_timing(self, step_seconds: float, side_seconds: float, run_seconds: float) -> None: ...
+    def report_timing(self, side_seconds: float, run_seconds: float) -> None: ...
 
     def report_difference(self, kind: str, text: str) -> None:
         """The finding is sent with the next push."""

@@ -90,10 +90,10 @@ void bind_batches(PolicyClass& type) {
       .def(
           "end_step",
           [](PolicyWorker& self, const std::vector<Hyperparameters>& groups, double weight,
-             float max_norm, float max_value) {
-            self.exchange().end_step(groups, {weight, max_norm, max_value});
+             float max_norm, float max_value, double seconds) {
+            self.exchange().end_step(groups, {weight, max_norm, max_value}, from_seconds(seconds));
           },
-          "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, kNoGil,
+          "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, "seconds"_a, kNoGil,
           "An empty list of groups says that the gradient is not finite.");
 }
 
@@ -101,10 +101,10 @@ void bind_batches(PolicyClass& type) {
 void bind_reports(PolicyClass& type) {
   type.def(
           "report_timing",
-          [](PolicyWorker& self, double step_seconds, double side_seconds, double run_seconds) {
-            self.tell({protocol::ScriptTiming{step_seconds, side_seconds, run_seconds}});
+          [](PolicyWorker& self, double side_seconds, double run_seconds) {
+            self.tell({protocol::ScriptTiming{side_seconds, run_seconds}});
           },
-          "step_seconds"_a, "side_seconds"_a, "run_seconds"_a, kNoGil)
+          "side_seconds"_a, "run_seconds"_a, kNoGil)
       .def(
           "report_difference",
           [](PolicyWorker& self, const std::string& kind, const std::string& text) {

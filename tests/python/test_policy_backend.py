@@ -32,6 +32,7 @@ class FakeServers:
     def __init__(self, positions, start):
         self.positions = list(positions)
         self.vector, self.offsets, self.pushes, self.differences = torch.ones(100), [], [], []
+        self.seconds = []
         self.doubts = {}
         self.worker = mock.Mock(
             spec=PolicyWorker,
@@ -61,9 +62,10 @@ class FakeServers:
         values = torch.from_dlpack(gradient).flatten()
         self.vector[offset : offset + len(values)] = values
 
-    def end_step(self, groups, *reduction):
+    def end_step(self, groups, weight, max_norm, max_value, seconds):
         self.positions.pop(0)
-        self.pushes.append(([group.lr for group in groups], *reduction))
+        self.pushes.append(([group.lr for group in groups], weight, max_norm, max_value))
+        self.seconds.append(seconds)
 
 
 @pytest.fixture(autouse=True)
@@ -258,7 +260,7 @@ def test_an_impossible_hyperparameter_is_named(key, value):
         servers.hyperparameters()
 
 
-def test_the_time_alone_ignores_waits_and_the_warm_up(monkeypatch):
+def test_the_time_alone_ignores_waits(monkeypatch):
     """Half a batch takes 2 s, the rest of the loop's body 1 s, and each answer of the run 100 s."""
     spent = []
     monkeypatch.setattr(policy.time, "perf_counter", lambda: sum(spent))
@@ -272,7 +274,8 @@ def test_the_time_alone_ignores_waits_and_the_warm_up(monkeypatch):
         optimizer.step()
         spent.append(1)
     assert session.next_window() is None
-    assert servers.worker.report_timing.call_args.args == (4, 3, sum(spent))
+    assert servers.worker.report_timing.call_args.args == (3, sum(spent))
+    assert servers.seconds == [30, 2, 2]
 
 
 def test_a_script_that_reads_through_another_loader_is_told_what_to_do(monkeypatch, caplog):

@@ -8,25 +8,6 @@
 
 namespace paceline::core::ps {
 
-// A host measures the path to the leader, so the first host has no figure of its own.
-std::optional<double> bandwidth_to_servers(const Machines& machines, WorkerId worker) {
-  const Machine* const own = machines.of(worker);
-  std::optional<double> slowest;
-  for (const Machine& other : machines.all()) {
-    if (own == nullptr || &other == own || other.servers.empty()) continue;
-    for (const Machine* end : {own, &other}) {
-      const auto measured = static_cast<double>(end->bytes_per_second);
-      if (measured > 0) slowest = std::min(slowest.value_or(measured), measured);
-    }
-  }
-  return slowest;
-}
-
-std::string bandwidth_text(double bytes_per_second) {
-  const double megabits = 8e-6 * bytes_per_second;
-  return cat(fixed(megabits, megabits < 10 ? 1 : 0), " Mbit/s");
-}
-
 protocol::Quantization CompressionChoice::choose(Time now, const PushId& push,
                                                  const GradientCode* code, bool is_epoch_end) {
   const WorkerId worker = push.worker;
@@ -46,18 +27,19 @@ protocol::Quantization CompressionChoice::choose(Time now, const PushId& push,
       .is_synchronous = !is_asynchronous_,
       .has_exact_push = has_exact_push,
       .needs_exact = is_script && (is_epoch_end || worker == machines_.main())};
-  if (!options_.compression) choice.local_servers = machines_.of(worker)->servers;
+  if (skips_local_links()) choice.local_servers = machines_.of(worker)->servers;
   return choice;
 }
 
-void CompressionChoice::pushed(Time now, const PushId& push) {
+void CompressionChoice::exchanged(const PushId& push, double seconds) {
   if (const auto found = trials_.find(push.worker); found != trials_.end())
-    found->second.pushed(now, push.step);
+    found->second.exchanged(push.step, seconds);
 }
 
-void CompressionChoice::reported(WorkerId worker, const protocol::Progress& progress) {
-  if (const auto found = trials_.find(worker); found != trials_.end())
-    found->second.reported(progress.step, duration_of(progress.compute_nanoseconds));
+// Within a host, compression only costs time and precision. But the workers of a synchronous step
+// share one view of the weights, and a run on one host compresses to show what that does.
+bool CompressionChoice::skips_local_links() const {
+  return is_asynchronous_ && machines_.has_other_hosts();
 }
 
 CompressionSpec CompressionChoice::requested(bool has_exact_push) {
@@ -67,8 +49,9 @@ CompressionSpec CompressionChoice::requested(bool has_exact_push) {
   if (!reason.empty()) return spec;
   const bool is_lossy = is_quantized(spec.type);
   const bool is_only_pulls = is_lossy && has_exact_push;
-  reason = cat(is_only_pulls ? "" : "pushes and ", "pulls use ", compression::to_string(spec),
-               " on all links, as sync.compression asks");
+  reason =
+      cat(is_only_pulls ? "" : "pushes and ", "pulls use ", compression::to_string(spec),
+          skips_local_links() ? " between hosts" : " on all links", ", as sync.compression asks");
   if (is_lossy) reason += ". That is lossy, so the result differs from float32";
   if (is_only_pulls) {
     reason += cat(". Pushes stay exact, because ", options_.code,
@@ -82,17 +65,17 @@ Compression CompressionChoice::for_link(Time now, const PushId& push) {
   constexpr double kMinSeconds = 0.005;  // Shorter transfers vanish in a step's other overheads.
   constexpr double kFastLink = 2e9;      // Bytes per second at which quantizing saves no time.
   const WorkerId worker = push.worker;
-  const std::optional<double> bandwidth = bandwidth_to_servers(machines_, worker);
-  if (!bandwidth) return Compression::Float32;
+  const std::optional<LinkStats>& link = stats_.workers[worker.value].link;
+  if (!link) return Compression::Float32;
   const auto model_bytes = static_cast<double>(sizeof(float) * stats_.model.parameter_count);
-  const double seconds = transfers_per_step() * model_bytes / *bandwidth;
+  const double seconds = transfers_per_step() * model_bytes / link->bytes_per_second;
   const double tolerated = std::max(kMinSeconds, kMaxShare * step_seconds(worker));
   LinkTrial::State state = LinkTrial::State::Float32;
-  if (*bandwidth <= kFastLink && seconds >= tolerated)
+  if (link->bytes_per_second <= kFastLink && seconds >= tolerated)
     state = trials_[worker].release(now, push.step, {seconds, tolerated});
   if (state == LinkTrial::State::Float32) note_fast_link(worker);
   if (state != LinkTrial::State::Quantized) return Compression::Float32;
-  note_slow_link(worker, seconds, *bandwidth);
+  note_slow_link(worker, seconds);
   return compression::kDefaultQuantization;
 }
 
@@ -105,17 +88,18 @@ void CompressionChoice::note_fast_link(WorkerId worker) {
   }
 }
 
-void CompressionChoice::note_slow_link(WorkerId worker, double seconds, double bandwidth) {
+void CompressionChoice::note_slow_link(WorkerId worker, double seconds) {
   ByteCounts& bytes = stats_.bytes;
   if (slow_links_.empty()) {
+    const std::uint32_t main = machines_.main().value;
     const bool has_remote_main_script = options_.stream_unit == StreamUnit::Batches &&
-                                        bandwidth_to_servers(machines_, machines_.main());
+                                        main < stats_.workers.size() && stats_.workers[main].link;
     bytes.compression = compression::kDefaultQuantization;
     bytes.compression_reason =
         cat("pushes and pulls use ", compression::to_string(bytes.compression), " on slow links",
             has_remote_main_script ? ", except for the main script's pulls" : "",
             ": float32 would cost ", name_of(stats_, worker), " ", fixed(1000 * seconds, 0),
-            " ms per step at the measured ", bandwidth_text(bandwidth),
+            " ms per step, on a link with ", to_string(*stats_.workers[worker.value].link),
             ". --set sync.compression=float32 turns that off");
   }
   slow_links_.insert(worker);

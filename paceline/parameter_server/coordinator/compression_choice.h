@@ -13,11 +13,6 @@
 
 namespace paceline::core::ps {
 
-// Returns the bytes per second between a worker and its slowest server on another host. Returns
-// null if it has no such server, or if no host has measured that link.
-std::optional<double> bandwidth_to_servers(const Machines& machines, WorkerId worker);
-std::string bandwidth_text(double bytes_per_second);  // "940 Mbit/s"
-
 // Chooses which workers quantize their pushes and pulls, and records the reason in the statistics.
 // Each host measures its link when it joins, so the choice is ready for the first step. A
 // LinkTrial corrects a measurement that was too low.
@@ -32,14 +27,14 @@ class CompressionChoice {
   // `code` is null in a run without a code.
   protocol::Quantization choose(Time now, const PushId& push, const GradientCode* code,
                                 bool is_epoch_end);
-  void pushed(Time now, const PushId& push);
-  void reported(WorkerId worker, const protocol::Progress& progress);
+  void exchanged(const PushId& push, double seconds);
 
  private:
+  bool skips_local_links() const;
   CompressionSpec requested(bool has_exact_push);
   Compression for_link(Time now, const PushId& push);
   void note_fast_link(WorkerId worker);
-  void note_slow_link(WorkerId worker, double seconds, double bandwidth);
+  void note_slow_link(WorkerId worker, double seconds);
   double step_seconds(WorkerId worker);
   double transfers_per_step() const;
 

@@ -573,7 +573,8 @@ void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& 
   std::optional<Checkpoint> checkpoint = checkpointer_.take(server, head, payload);
   if (!checkpoint) return;
   if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
-    return finish({ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
+    return finish(
+        {ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
   }
   if (shutdown_) return shutdown_->save(std::move(*checkpoint));
   checkpointer_.write(Save::When::Running, std::move(*checkpoint));
@@ -661,7 +662,7 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
   WorkerLease* const lease = training_ ? &training_->lease_of(worker) : recovery()->adopted(worker);
   if (lease == nullptr || !lease->note_report(progress.step)) return;
   metrics_.stepped(worker, progress, strategy_.partitions_of(worker), strategy_.holders().sizes());
-  if (training_) training_->compression().reported(worker, progress);
+  if (training_) training_->take(worker, progress);
   if (auto warning = slowdown_.take(out_.now(), worker, progress))
     out_.log(Level::Warning, std::move(*warning));
 }

@@ -130,7 +130,7 @@ class Coordinator {
   ScriptStates scripts_{options_, out_, roster_, metrics_.stats()};
   Checkpointer checkpointer_;
   Admission admission_;
-  SlowdownWatch slowdown_{options_, roster_.machines(), metrics_.stats()};
+  SlowdownWatch slowdown_{options_, roster_, strategy_, metrics_.stats()};
   PartitionWatch partitions_{options_, out_, roster_, strategy_.holders(), metrics_.stats()};
 
   std::optional<Restore> restore_;             // until new servers have a model to begin with

@@ -20,7 +20,7 @@ LinkTrial::State LinkTrial::release(Time now, Step step, Cost cost) {
     state_ = State::Trying;
     float32_.clear();
   }
-  timings_[step % 2] = Timing{step, state_ == State::Quantized, now};
+  was_quantized_[step % 2] = state_ == State::Quantized;
   return state_;
 }
 
@@ -46,26 +46,11 @@ void LinkTrial::judge(Time now, Cost cost) {
   measured_cost_ = extra;
 }
 
-void LinkTrial::pushed(Time now, Step step) {
-  std::optional<Timing>& timing = timings_[step % 2];
-  if (timing && timing->step == step) timing->pushed = now;
-  record_if_complete(timing);
-}
-
-void LinkTrial::reported(Step step, Duration compute) {
-  std::optional<Timing>& timing = timings_[step % 2];
-  if (timing && timing->step == step) timing->compute = compute;
-  record_if_complete(timing);
-}
-
-void LinkTrial::record_if_complete(std::optional<Timing>& timing) {
-  if (!timing || !timing->pushed || !timing->compute) return;
-  std::deque<double>& exchanges = timing->is_quantized ? quantized_ : float32_;
-  exchanges.push_back(to_seconds(*timing->pushed - timing->released) -
-                      to_seconds(*timing->compute));
-  const std::size_t window = timing->is_quantized ? kTrialSteps : kRelapseSteps;
-  if (exchanges.size() > window) exchanges.pop_front();
-  timing.reset();
+void LinkTrial::exchanged(Step step, double seconds) {
+  const bool is_quantized = was_quantized_[step % 2];
+  std::deque<double>& exchanges = is_quantized ? quantized_ : float32_;
+  exchanges.push_back(seconds);
+  if (exchanges.size() > (is_quantized ? kTrialSteps : kRelapseSteps)) exchanges.pop_front();
 }
 
 }  // namespace paceline::core::ps

@@ -28,12 +28,14 @@ struct PendingPush {
   Batch first = {};                 // Orders the pushes of an update, and names the superstep.
   double norm = 0;                  // See protocol::Push.
   protocol::Reduction reduction = {};
+  protocol::Arrival arrival = {};  // All shards, as if they had arrived at the same time.
 
   bool is_complete() const { return std::ranges::find(is_held, false) == is_held.end(); }
   // The server holds the push. True: this report completes it, which happens once.
-  bool hold(std::uint32_t server) {
-    if (is_complete()) return false;
+  bool hold(std::uint32_t server, const protocol::Arrival& shard = {}) {
+    if (is_held[server]) return false;
     is_held[server] = true;
+    arrival = {arrival.bytes + shard.bytes, std::max(arrival.nanoseconds, shard.nanoseconds)};
     return is_complete();
   }
 };

@@ -5,15 +5,12 @@
 
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
-#include "paceline/parameter_server/coordinator/compression_choice.h"
 
 namespace paceline::core::ps {
 namespace {
 
-const char* stronger_compression(Compression used) {
-  if (used == Compression::LowRank) return "";
-  return used == Compression::Int4 ? "--compression lowrank, " : "--compression int4, ";
-}
+constexpr const char* kCodec = "--compression lowrank:4";
+constexpr double kLimitingLoad = 1.0 / 3;
 
 }  // namespace
 
@@ -23,6 +20,7 @@ std::optional<std::string> SlowdownWatch::take(Time now, WorkerId worker,
   constexpr std::uint64_t kMinStepsPerWorker = 4;
   if (has_warned_) return std::nullopt;
   std::optional<std::string> warning;
+  std::optional<std::string> advice;
   if (window_) {
     const Work first{.waited_before = stats_.workers[worker.value].waited};
     Work& work = window_->workers.try_emplace(worker, first).first->second;
@@ -32,17 +30,19 @@ std::optional<std::string> SlowdownWatch::take(Time now, WorkerId worker,
     const double seconds = to_seconds(now - window_->begin);
     if (++window_->steps < kMinStepsPerWorker * window_->workers.size() || seconds < kMinSeconds)
       return std::nullopt;
-    warning = judge(seconds - std::max(0.0, side_seconds() - window_->side_seconds_before));
+    const double in_steps = seconds - std::max(0.0, side_seconds() - window_->side_seconds_before);
+    warning = judge(in_steps);
+    if (!warning) advice = recommend_codec(in_steps);
   }
   window_ = Window{now, stats_.samples.applied, side_seconds()};
   has_warned_ = was_slow_ && warning;
   was_slow_ = warning.has_value();
-  return has_warned_ ? warning : std::nullopt;
+  return has_warned_ ? warning : advice;
 }
 
 // One machine would also spend the main script's time for validating and saving.
 double SlowdownWatch::side_seconds() const {
-  const std::uint32_t main = machines_.main().value;
+  const std::uint32_t main = roster_.machines().main().value;
   return main < stats_.workers.size() ? stats_.workers[main].timing.side_seconds : 0;
 }
 
@@ -50,7 +50,7 @@ double SlowdownWatch::side_seconds() const {
 double SlowdownWatch::batch_seconds(WorkerId worker) const {
   const Work& work = window_->workers.at(worker);
   const double seconds = options_.stream_unit == StreamUnit::Batches
-                             ? stats_.workers[worker.value].timing.step_seconds
+                             ? stats_.workers[worker.value].cost.batch
                              : work.compute_seconds / std::max(work.gradients, 1.0);
   return seconds > 0 ? seconds : HUGE_VAL;
 }
@@ -62,7 +62,7 @@ std::optional<std::string> SlowdownWatch::judge(double seconds) const {
   if (seconds <= 0 || batches == 0) return std::nullopt;
   const auto time_of = [&](const auto& entry) { return batch_seconds(entry.first); };
   const WorkerId fastest = std::ranges::min_element(window_->workers, {}, time_of)->first;
-  if (window_->workers.size() < 2 && !bandwidth_to_servers(machines_, fastest)) return std::nullopt;
+  if (window_->workers.size() < 2 && !stats_.workers[fastest.value].link) return std::nullopt;
   const double speedup = batches * batch_seconds(fastest) / seconds;
   if (speedup >= kSlow) return std::nullopt;
   return cat("this run is slower than one machine: it has ", fixed(speedup, 2),
@@ -71,19 +71,39 @@ std::optional<std::string> SlowdownWatch::judge(double seconds) const {
 }
 
 // The times of all links add up, because the workers share the servers' link.
-std::optional<std::string> SlowdownWatch::network_cause(double seconds) const {
+std::pair<double, LinkStats> SlowdownWatch::link_load(double seconds) const {
   double transfer_seconds = 0;
-  double slowest = HUGE_VAL;
+  LinkStats slowest{.bytes_per_second = HUGE_VAL};
   for (const auto& [worker, work] : window_->workers) {
-    const double bandwidth = bandwidth_to_servers(machines_, worker).value_or(HUGE_VAL);
+    const std::optional<LinkStats>& link = stats_.workers[worker.value].link;
     // A host that was busy when it joined has measured far less than its link now carries.
-    if (work.bytes > 2 * bandwidth * seconds) continue;
-    transfer_seconds += work.bytes / bandwidth;
-    slowest = std::min(slowest, bandwidth);
+    if (!link || work.bytes > 2 * link->bytes_per_second * seconds) continue;
+    transfer_seconds += work.bytes / link->bytes_per_second;
+    if (link->bytes_per_second < slowest.bytes_per_second) slowest = *link;
   }
-  if (transfer_seconds < seconds / 3) return std::nullopt;
-  return cat("The network is the limit, at ", bandwidth_text(slowest), ". Try ",
-             stronger_compression(stats_.bytes.compression), "a larger batch or a faster network");
+  return {transfer_seconds / seconds, slowest};
+}
+
+bool SlowdownWatch::can_use_codec() const {
+  const GradientCode* const code = strategy_.code();
+  return stats_.bytes.compression != Compression::LowRank && (!code || code->takes_lossy_pushes());
+}
+
+// Compression does nothing against a round trip, so only the time of the bytes counts.
+std::optional<std::string> SlowdownWatch::recommend_codec(double seconds) {
+  if (seconds <= 0 || !stats_.bytes.advice.empty()) return std::nullopt;
+  const auto [load, link] = link_load(seconds);
+  const bool is_limited = load >= kLimitingLoad && can_use_codec();
+  if (!std::exchange(was_limited_by_links_, is_limited) || !is_limited) return std::nullopt;
+  stats_.bytes.advice = cat(kCodec, " would send far fewer bytes, but may learn a little less");
+  return cat("the network limits this run, with ", to_string(link), ". ", stats_.bytes.advice);
+}
+
+std::optional<std::string> SlowdownWatch::network_cause(double seconds) const {
+  const auto [load, link] = link_load(seconds);
+  if (load < kLimitingLoad) return std::nullopt;
+  return cat("The network is the limit, with ", to_string(link), ". Try ",
+             can_use_codec() ? cat(kCodec, ", ") : "", "a larger batch or a faster network");
 }
 
 std::string SlowdownWatch::other_cause(WorkerId fastest, double seconds) const {

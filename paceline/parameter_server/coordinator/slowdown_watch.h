@@ -4,23 +4,25 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <utility>
 
-#include "paceline/core/machines.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/parameter_server/coordinator/options.h"
+#include "paceline/parameter_server/coordinator/membership/roster.h"
 
 namespace paceline::core::ps {
 
-// Notices that a run is slower than its fastest worker alone, and finds the cause. It measures in
+// Notices that a run is slower than its fastest worker alone, and finds the cause. It also notices
+// that the links limit a run which is faster, and recommends the low-rank codec. It measures in
 // windows of a few seconds. Two windows in a row must be slow, so neither a warm-up nor a single
 // stall causes a warning.
 class SlowdownWatch {
  public:
   // All references outlive the watch.
-  SlowdownWatch(const CoordinatorOptions& options, const Machines& machines, const RunStats& stats)
-      : options_(options), machines_(machines), stats_(stats) {}
+  SlowdownWatch(const CoordinatorOptions& options, const Roster& roster, const Strategy& strategy,
+                RunStats& stats)
+      : options_(options), roster_(roster), strategy_(strategy), stats_(stats) {}
 
-  // Takes the report of a step. Returns the warning, at most once.
+  // Takes the report of a step. Returns each of the two warnings at most once.
   std::optional<std::string> take(Time now, WorkerId worker, const protocol::Progress& progress);
 
  private:
@@ -42,14 +44,21 @@ class SlowdownWatch {
   double side_seconds() const;
   double batch_seconds(WorkerId worker) const;
   std::optional<std::string> judge(double seconds) const;
+  std::optional<std::string> recommend_codec(double seconds);
+  bool can_use_codec() const;
+  // Returns the share of the window in which the servers' link has carried data, and the slowest
+  // link.
+  std::pair<double, LinkStats> link_load(double seconds) const;
   std::optional<std::string> network_cause(double seconds) const;
   std::string other_cause(WorkerId fastest, double seconds) const;
 
   const CoordinatorOptions& options_;
-  const Machines& machines_;
-  const RunStats& stats_;
+  const Roster& roster_;
+  const Strategy& strategy_;
+  RunStats& stats_;
   std::optional<Window> window_;
   bool was_slow_ = false;
+  bool was_limited_by_links_ = false;
   bool has_warned_ = false;
 };
 

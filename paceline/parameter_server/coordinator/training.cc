@@ -59,7 +59,9 @@ void Training::start(const std::optional<Stop>& stop) {
   if (metrics_.stats().model.has_stopped_early) return stop_early();
   // The workers join by id, so the batches of the first superstep go out in that order.
   for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
-    if (roster_.is_ready(id)) enter_policy(id);
+    if (!roster_.is_ready(id)) continue;
+    links_.joined(id);
+    enter_policy(id);
   }
   for (const auto& [key, held] : pushes_.take_postponed()) take(key.second, held);
 }
@@ -230,6 +232,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   worker.incarnation = roster_.incarnation(id);
   worker.step = worker.next_step;
   const PushId push = worker.push(id);
+  costs_.released(push, out_.now());
   pushes_.expect({.id = push,
                   .version = version_,
                   .samples_applied = ledger_.applied_count(),
@@ -297,13 +300,13 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
     pushes_.postpone(server, held);
     return false;
   }
-  if (!push->hold(server)) return false;
+  if (!push->hold(server, held.arrival)) return false;
   slots_.apply(id, SlotEvent::Push, out_.now());
   leases_.take_pushed(*push, held);
   metrics_.pushed(id);
   deadlines_.pushed(id, out_.now());
   deadlines_.computed({push->first.begin, push->first.count});
-  compression_.pushed(out_.now(), held.push);
+  time_step(*push);
   if (push->trained.empty()) {
     note_empty(held.push);
   } else {
@@ -312,6 +315,16 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
   feed(sync::Pushed{held.push});
   if (is_leaving(id)) dismiss(id);
   return true;
+}
+
+// Under a code, each gradient of a step covers one partition of the superstep.
+void Training::time_step(const PendingPush& push) {
+  const std::uint32_t partitions = strategy_.code() ? strategy_.code()->partitions() : 1;
+  const double share = static_cast<double>(count_of(push.trained)) /
+                       static_cast<double>(assignment_->step_size() * partitions);
+  if (const auto exchange = costs_.pushed(push.id, share, out_.now()))
+    compression_.exchanged(push.id, *exchange);
+  links_.pushed(push.id.worker, push.arrival);
 }
 
 // If no gradient comes any more, the run ends with the model as it is.
@@ -348,11 +361,20 @@ void Training::take(WorkerId id, const protocol::Ask& ask) {
   }
 }
 
+void Training::take(WorkerId id, const protocol::Progress& progress) {
+  const PushId push{id, progress.incarnation, progress.step};
+  const Duration pass = duration_of(progress.compute_nanoseconds);
+  if (const auto exchange = costs_.reported(push, pass, progress.gradients))
+    compression_.exchanged(push, *exchange);
+  links_.pulled(id, progress.pull);
+}
+
 // ---- who comes and goes ----
 
 void Training::join(WorkerId id) {
   if (ending_) return;
   leases_[id] = {};
+  links_.joined(id);
   enter_policy(id);
 }
 

@@ -11,10 +11,12 @@
 #include "paceline/parameter_server/coordinator/checkpointer.h"
 #include "paceline/parameter_server/coordinator/compression_choice.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
+#include "paceline/parameter_server/coordinator/link_estimates.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
 #include "paceline/parameter_server/coordinator/metrics.h"
 #include "paceline/parameter_server/coordinator/samples/leases.h"
+#include "paceline/parameter_server/coordinator/step_costs.h"
 #include "paceline/parameter_server/coordinator/update_rule.h"
 
 // A policy knows only that workers join, push and leave. A real run also has samples, several
@@ -59,8 +61,8 @@ class Training {
   // ---- workers, in their current incarnation
   void join(WorkerId worker);
   void take(WorkerId worker, const protocol::Ask& ask);
+  void take(WorkerId worker, const protocol::Progress& progress);
   WorkerLease& lease_of(WorkerId worker) { return leases_[worker]; }
-  CompressionChoice& compression() { return compression_; }
   // True: the worker stays until the servers have reported its last push.
   bool awaits_last_push(WorkerId worker, const protocol::Goodbye& goodbye);
   bool is_leaving(WorkerId worker) const { return leaving_.contains(worker); }
@@ -122,6 +124,7 @@ class Training {
   void drain(WorkerId worker);
   void recall_drained();
   void dismiss(WorkerId worker);
+  void time_step(const PendingPush& push);
   void note_empty(const PushId& push);
   void watch_the_quarantine(ExitCode failure);
 
@@ -145,6 +148,8 @@ class Training {
                                  strategy_.policy().is_asynchronous() && !strategy_.code()};
   Quarantine quarantine_;
   StepDeadlines deadlines_;
+  StepCosts costs_{metrics_.stats()};
+  LinkEstimates links_{roster_.machines(), metrics_.stats()};
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
 
   std::deque<Event> events_;  // The first one is being decided.

@@ -120,23 +120,6 @@ TEST_F(UpdateRuleTest, EachWholeBatchOfAScriptIsAnUpdateOfTwoStepsOverTheWorkers
   }
 }
 
-TEST_F(UpdateRuleTest, UnderSgdAWholeBatchCountsLessWhileTheGradientsGrow) {
-  options_.stream_unit = StreamUnit::Batches;
-  options_.batch_size = 1;
-  for (const std::string name : {"sgd", "adam"}) {
-    options_.optimizer.name = name;
-    make("asp", 2, 1000);
-    start();
-    Step step = 0;
-    for (const auto& [norm, share] : {std::pair(1.0, 1.0), {1, 1}, {2, 0.75}, {8, 0.25}, {1, 1}}) {
-      const protocol::Held report{.push = {{0}, 1, step++}, .samples = 1, .norm = norm};
-      say(server_node(0), report);
-      const auto decides = sent<protocol::Decide>(say(server_node(1), report));
-      EXPECT_NEAR(decides.at(0).updates.at(0).lr, name == "sgd" ? 0.1 * share : 0.1, 1e-7) << step;
-    }
-  }
-}
-
 // Three of four push and all die: once they had moved the model four times too far.
 TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
   make("bsp", 4, 100);

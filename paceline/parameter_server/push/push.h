@@ -96,6 +96,7 @@ struct HeldPush {
   double norm = 0;
   Version version = 0;  // Version from which its worker started.
   protocol::Reduction reduction = {};
+  protocol::Arrival arrival = {};
   Time reported{};  // Time of the last report to the coordinator.
   Duration wait{};  // Delay until the next report. 0 before the first.
 };

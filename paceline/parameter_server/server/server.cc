@@ -12,6 +12,11 @@ namespace {
 constexpr Duration kServerTick = std::chrono::milliseconds(500);
 constexpr Duration kMaxReportWait = std::chrono::seconds(8);
 
+protocol::Arrival arrival_of(const Payload& payload, Duration time) {
+  if (time == Duration::zero()) return {};
+  return {size_of(payload), static_cast<std::uint64_t>(time.count())};
+}
+
 }  // namespace
 
 Server::Server(ServerOptions options, BufferPool& pool)
@@ -150,7 +155,8 @@ std::vector<HeldPush*> Server::held_in_order() {
   return all;
 }
 
-void Server::take(NodeId from, const protocol::Push& message, const Payload& encoded) {
+void Server::take(NodeId from, const protocol::Push& message, const Payload& encoded,
+                  Duration arrival) {
   const PushId& push = message.push;
   WorkerPushes* const worker = workers_.find(push.worker);
   if (from != worker_node(push.worker) || worker == nullptr || !worker->released) return;
@@ -169,7 +175,8 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   if (fits) fits = merger_->check(message, payload, version_);
   if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
   worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
-                          message.norm, worker->version, message.reduction});
+                          message.norm, worker->version, message.reduction,
+                          arrival_of(encoded, arrival)});
   ++held_count_;
   unreported_.push_back(push);
   follow();
@@ -194,7 +201,7 @@ void Server::report(HeldPush& held) {
   report_due_ = std::min(report_due_, out_.now() + held.wait);
   told_ = decided_;
   out_.send(kCoordinator, protocol::Held{held.push, held.samples, decided_, repeated_, held.failed,
-                                         held.norm, held.reduction});
+                                         held.norm, held.reduction, held.arrival});
 }
 
 void Server::report_again() {
@@ -436,7 +443,9 @@ void Server::on(const Received& received) {
   }
   std::visit(
       [&](const auto& message) {
-        if constexpr (requires { take(received.from, message, received.payload); }) {
+        if constexpr (std::same_as<decltype(message), const protocol::Push&>) {
+          take(received.from, message, received.payload, received.arrival);
+        } else if constexpr (requires { take(received.from, message, received.payload); }) {
           take(received.from, message, received.payload);
         } else if constexpr (requires { take(received.from, message); }) {
           take(received.from, message);

@@ -72,7 +72,7 @@ class Server {
   void take(NodeId from, const protocol::Lead& lead);
   void take(NodeId from, const protocol::Configure& configure);
   void take(NodeId from, const protocol::Initialise& initialise, const Payload& payload);
-  void take(NodeId from, const protocol::Push& push, const Payload& payload);
+  void take(NodeId from, const protocol::Push& push, const Payload& payload, Duration arrival);
   void take(NodeId from, const protocol::PushQuery& query);
   void take(NodeId from, const protocol::Pull& pull);
   void take(NodeId from, const protocol::FetchOptimizer& request);

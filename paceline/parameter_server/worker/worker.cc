@@ -35,6 +35,8 @@ void Worker::on(const Received& received) {
   const bool is_coordinator = from == kCoordinator;
   const bool is_server = stay_ && stay_->shards.has(from);
   if (is_coordinator) session_.hear(out_.now());
+  if (is_server && std::holds_alternative<protocol::Parameters>(received.message))
+    stay_->pull_timer.add(out_.now(), received);
   const auto route = [&]<typename Message>(const Message& message) {
     if constexpr (std::is_same_v<Message, protocol::Ping>) {
       out_.send(from, protocol::Pong{message.number});
@@ -272,7 +274,8 @@ void Worker::finish_batch() {
         .loss = computed.loss.value_or(computed.failed_loss),
         .compute_nanoseconds = static_cast<std::uint64_t>(computed.took.count()),
         .problem = std::move(computed.problem),
-        .gradients = stay_->gradients};
+        .gradients = stay_->gradients,
+        .pull = stay_->pull_timer.take()};
     stay_->shards.report_traffic(progress);
     stay_->pulls.report_traffic(progress);
     out_.send(kCoordinator, std::move(progress));
@@ -409,11 +412,6 @@ void Worker::on(const FromScript& said) {
     if (session_.is_ready()) script_.ask_servers();
   } else if (std::holds_alternative<protocol::ScriptState>(said.message)) {
     if (session_.is_welcome()) script_.give(said.payload);
-  } else if (const auto* timing = std::get_if<protocol::ScriptTiming>(&said.message)) {
-    // The step floor emulates a slower machine, and the script's own clock does not see it.
-    protocol::ScriptTiming floored = *timing;
-    floored.step_seconds = std::max(timing->step_seconds, to_seconds(options_.step_floor));
-    if (stay_) out_.send(kCoordinator, floored);
   } else if (stay_) {
     out_.send(kCoordinator, said.message);
   }

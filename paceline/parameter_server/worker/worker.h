@@ -12,6 +12,7 @@
 #include "paceline/parameter_server/quantization/pull_decoder.h"
 #include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/compute_slot.h"
+#include "paceline/parameter_server/worker/pull_timer.h"
 #include "paceline/parameter_server/worker/script_state_client.h"
 #include "paceline/parameter_server/worker/session.h"
 #include "paceline/parameter_server/worker/shard_client.h"
@@ -72,6 +73,7 @@ class Worker {
     StepRunner steps;
     ShardClient shards;
     PullDecoder pulls;
+    PullTimer pull_timer = {};
     std::size_t sent_findings = 0;
     std::uint32_t gradients = 1;  // Of the step that began last.
   };

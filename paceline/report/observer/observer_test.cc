@@ -155,7 +155,7 @@ TEST_F(ObserverTest, UnderAPolicyTheSpeedUpComesFromTheScriptsOwnTimes) {
   begin_training();
   pass(2s);
   EXPECT_EQ(status("speedup"), nullptr);
-  for (core::WorkerStats& each : stats_.workers) each.timing.step_seconds = 0.2;
+  for (core::WorkerStats& each : stats_.workers) each.cost.batch = 0.2;
   look();
   EXPECT_EQ(status("speedup"), 2);
 }

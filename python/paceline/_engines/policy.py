@@ -7,14 +7,12 @@ whole batches.
 from __future__ import annotations
 
 import base64
-import collections
 import dataclasses
 import functools
 import io
 import itertools
 import json
 import math
-import statistics
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
@@ -122,8 +120,7 @@ class PolicyBackend:
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._began = time.perf_counter()
         self._resumed = self._began  # Time at which the script last got a part or new weights.
-        # Times of the recent parts, each scaled to a whole batch.
-        self._step_seconds: collections.deque[float] = collections.deque(maxlen=32)
+        self._push_seconds = 0.0  # Time of the push's hooks in the open part, which one machine would not spend.
         self._side_seconds = 0.0  # Total time of the script outside its parts.
         self._timing_due = 0.0  # Time at which the run gets the next times.
         self._warn = functools.cache(functools.partial(process.logger.warning, "paceline: %s"))
@@ -186,6 +183,7 @@ class PolicyBackend:
             self._replica.skip_to(progress.run_start + part.step)
             self._note_hyperparameters()
         self._push.begin()
+        self._push_seconds = 0.0
         return self._assignment(part, progress.step - progress.run_start)
 
     def _leave_epoch(self, epoch: int, until: int, part: Part) -> Pause:
@@ -346,58 +344,64 @@ class PolicyBackend:
         """The schedulers have counted the steps before `next_step` already."""
         is_extra = part.step < next_step
         push = functools.partial(self._send, is_extra)
-        return Assignment(max(next_step, part.step), "pushed", [part], is_extra, on_gradient=self._push.add, push=push)
+        return Assignment(max(next_step, part.step), "pushed", [part], is_extra, on_gradient=self._add, push=push)
+
+    def _add(self, index: int) -> None:
+        began = time.perf_counter()
+        self._push.add(index)
+        self._push_seconds += time.perf_counter() - began
+
+    def _own_seconds(self) -> float:
+        """Returns the time that the script would also need for the open part without Paceline."""
+        self._replica.model.await_devices()
+        return time.perf_counter() - self._resumed - self._push_seconds
 
     def _send(self, is_extra: bool, weight: float) -> None:
+        seconds = self._own_seconds()
         self._servers.check_update(is_first=not self._is_pushed)
         self._guard.check()
         self._is_pushed = True
-        self._replica.model.await_devices()
-        self._step_seconds.append((time.perf_counter() - self._resumed) * self._step_positions / self._batch[1])
         keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
         if not keeps_step_options:
             self._note_hyperparameters()
         unscaling = self._servers.unscaling()
         if unscaling is None:
-            self._skip()
+            self._skip(seconds)
         else:
-            self._push_gradient(unscaling, weight)
+            self._push_gradient(unscaling, weight, seconds)
         self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
     def _note_hyperparameters(self) -> None:
         self._replica.step_groups = [dict(group) for group in self._servers.hyperparameters()]
 
-    def _push_gradient(self, unscaling: float, weight: float) -> None:
+    def _push_gradient(self, unscaling: float, weight: float, seconds: float) -> None:
         correction = 1.0
         if self._settings.code:  # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9)
         options = cast("list[GroupOptions]", self._replica.step_groups)
         groups = self._servers.with_skipped(options, lambda parameter: parameter.grad is None)
         is_finite = self._push.complete(unscaling, correction) and math.isfinite(weight)
-        self._end_step(groups if is_finite else [], weight)
+        self._end_step(groups if is_finite else [], weight, seconds)
 
-    def _skip(self) -> None:
+    def _skip(self, seconds: float) -> None:
         self._push.skip()
         options: list[GroupOptions] = [{**config, "lr": 0.0} for config in self._servers.configs]
-        self._end_step(self._servers.with_skipped(options, lambda _: True), weight=0)
+        self._end_step(self._servers.with_skipped(options, lambda _: True), weight=0, seconds=seconds)
 
-    def _end_step(self, groups: list[Hyperparameters], weight: float) -> None:
-        self._worker.end_step(groups, weight, self._push.max_norm, self._push.max_value)
+    def _end_step(self, groups: list[Hyperparameters], weight: float, seconds: float) -> None:
+        self._worker.end_step(groups, weight, self._push.max_norm, self._push.max_value, seconds)
 
     def _report_timing(self, ends_loop: bool) -> None:
-        """Sends the times from which the run estimates its speed-up.
+        """Sends the script's time outside its steps, for the estimate of the speed-up.
 
-        The estimate is an upper bound, because it scales a part's fixed time too.
+        Only the main worker reports it, because only its script does all that the script would do alone. On another
+        worker, a stall would look like such work.
         """
         now = time.perf_counter()
-        # The median ignores the warm-up and a rare validation before a step, but not if it has only the first part.
-        if len(self._step_seconds) > 1 and (ends_loop or now >= self._timing_due):
+        if self._settings.is_main_now and (ends_loop or now >= self._timing_due):
             self._timing_due = now + _TIMING_EVERY
-            # Only the main worker reports its time outside the steps, because only its script does all that the script
-            # would do alone. On another worker, a stall would look like such work.
-            totals = (self._side_seconds, now - self._began) if self._settings.is_main_now else (0, 0)
-            self._worker.report_timing(statistics.median_low(self._step_seconds), *totals)
+            self._worker.report_timing(self._side_seconds, now - self._began)
 
     def _await_position(self, until: int) -> Answer:
         def ask_for_batch() -> Answer:
@@ -418,8 +422,9 @@ class PolicyBackend:
         """
         if self._has_unreported_end:
             self._has_unreported_end = False
+            seconds = self._own_seconds()
             self._guard.compare()
-            self._skip()
+            self._skip(seconds)
         while True:
             match answer := question():
                 case Answer.WAIT:

@@ -527,11 +527,7 @@ std::string UpdateChecker::check_rate(const protocol::Update& update) const {
   const protocol::Backdating backdating = update.backdating.value_or(protocol::Backdating{});
   const bool is_corrected = scenario_.run.momentum_scale == optim::MomentumScale::Backdated;
   auto share = static_cast<double>(update.share);
-  if (is_own_step) {  // SGD clips a large gradient, so it may move by less.
-    const double max_share = std::min<double>(ratio(update.weight, unit()), 2 * share);
-    const double given = is_corrected ? backdating.share : static_cast<double>(update.lr) / base;
-    share = adam_ ? max_share : std::min(given, max_share);
-  }
+  if (is_own_step) share = std::min<double>(ratio(update.weight, unit()), 2 * share);
   if (share > 0 && !is_near(backdating.share, is_corrected ? share : 1))
     return cat("invariant 2: a share of ", share, " is backdated as ", backdating.share);
   if (unit() > 1 && !is_own_step) return check_part(update);

@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "paceline/parameter_server/coordinator/samples/leased_samples.h"
+#include "paceline/parameter_server/coordinator/samples/part_count.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -152,6 +153,8 @@ class PartsOnDemand : public EqualParts {
  protected:
   std::uint64_t parts() const override { return roster_.split().parts(roster_.ready_count()); }
 
+  const RunStats& stats_;
+
  private:
   std::uint64_t usual_size() const { return step_size() / parts(); }
 
@@ -171,23 +174,30 @@ class PartsOnDemand : public EqualParts {
     return parts >= ratio(ledger_.free_count(), usual_size());
   }
 
-  const RunStats& stats_;
   std::map<WorkerId, std::uint64_t> epoch_ends_;  // End of the epoch of each worker's last part.
 };
 
 // Under an asynchronous policy, each push of a script is an update of its own, with the learning
 // rate and the clipping of its step. That also holds at a barrier.
 //
-// Each pass has a fixed cost, so large parts are faster. But with n workers, a gradient comes n - 1
-// updates late on average. If each update were a whole step, four workers could diverge at a
-// learning rate that suits one machine. So a batch has n - 1 parts, and the mean gradient is one
-// step late. If a batch cannot be divided that far, an update counts as at most 2/n of a step. The
-// mean gradient is then less than two steps late (docs/explanation/learning.md).
+// PartCount divides a batch so that the mean gradient is at most one step late. If a batch cannot
+// be divided that far, an update counts as at most 2/n of a step. Otherwise four workers could
+// diverge at a learning rate that suits one machine (docs/explanation/learning.md).
 class StepsOnDemand final : public PartsOnDemand {
  public:
   StepsOnDemand(const Roster& roster, const WorkerSlots& slots, const RunStats& stats,
                 Ledger& ledger)
       : PartsOnDemand(roster, stats, ledger), slots_(slots) {}
+
+  // All parts of a batch have one size, so the script sees few different shapes.
+  std::optional<Batch> lease(WorkerId worker) override {
+    const Batch free = ledger_.peek(worker, has_others());
+    if (free.count > 0 && free.begin >= batch_end_) {
+      batch_end_ = (free.begin / step_size() + 1) * step_size();
+      parts_ = part_count_.next(roster_.split(), costs());
+    }
+    return PartsOnDemand::lease(worker);
+  }
 
   void hold_back(std::vector<PendingPush>& pushes) override {
     std::ranges::sort(pushes, {}, [](const PendingPush& push) { return push.first.begin; });
@@ -206,35 +216,22 @@ class StepsOnDemand final : public PartsOnDemand {
     Weights weights = PartsOnDemand::weigh(pushes);
     weights.share = ratio(count_of(push.trained), push.first.planned);
     const double batches = ratio(push.first.planned, step_size());
-    if (batches > 1) weights.steps = std::min(batches, kMaxStepsInFlight) * damping(push.norm);
+    weights.steps = std::clamp(batches, 1.0, kMaxStepsInFlight);
     return weights;
-  }
-
-  // A spike raises the usual norm only slowly.
-  Settlement settle(std::span<const PendingPush> pushes) override {
-    constexpr double kRemembered = 100;  // pushes
-    if (const double norm = pushes.front().norm; norm > 0) {
-      const double bounded = norms_ == 0 ? norm : std::min(norm, 2 * usual_norm_);
-      norms_ = std::min(norms_ + 1, kRemembered);
-      usual_norm_ += (bounded - usual_norm_) / norms_;
-    }
-    return PartsOnDemand::settle(pushes);
   }
 
  private:
   static constexpr double kMaxStepsInFlight = 2;
 
-  // Returns a factor of at most 1. At a high learning rate, stale gradients make SGD oscillate, and
-  // then they grow. So SGD's gradient is clipped at 1.5 times the usual norm. Adam's steps do not
-  // grow with the gradient.
-  double damping(double norm) const {
-    const bool is_sgd = roster_.optimizer_configs().front().name == "sgd";
-    return is_sgd && norms_ > 0 && norm > 0 ? std::min(1.5 * usual_norm_ / norm, 1.0) : 1;
+  std::vector<StepCost> costs() const {
+    std::vector<StepCost> costs;
+    for (const WorkerId id : roster_.ready_workers()) {
+      if (slots_[id] != SlotState::Cancelled) costs.push_back(stats_.workers[id.value].cost);
+    }
+    return costs;
   }
 
-  std::uint64_t parts() const override {
-    return roster_.split().parts(std::max(roster_.ready_count(), 1U) - 1);
-  }
+  std::uint64_t parts() const override { return parts_; }
 
   // A late worker has nothing in flight, so it must not shrink the updates of the others.
   std::uint64_t superstep_size() const override {
@@ -245,8 +242,9 @@ class StepsOnDemand final : public PartsOnDemand {
 
   const WorkerSlots& slots_;
   std::deque<PendingPush> held_;  // Empty between two decisions.
-  double usual_norm_ = 0;         // Moving average. A new coordinator resets it.
-  double norms_ = 0;              // Pushes in that average.
+  PartCount part_count_;
+  std::uint64_t batch_end_ = 0;  // End of the newest batch with a leased part.
+  std::uint64_t parts_ = 1;      // Number of parts of that batch.
 };
 
 // BSP makes the steps of one machine only if each update has exactly one batch. But its barrier

@@ -94,6 +94,7 @@ GradientComputed Partitions::compute(Trainer& trainer, const Compute& compute,
       return computed;
     }
     computed.findings = result->findings;
+    computed.took += result->took;
     // The servers merge them alike, so the result does not depend on who is late.
     merge_hyperparameters(computed.hyperparameters, result->hyperparameters);
     protocol::Reduction& limits = computed.reduction;

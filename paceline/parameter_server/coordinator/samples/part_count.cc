@@ -1,0 +1,59 @@
+#include "paceline/parameter_server/coordinator/samples/part_count.h"
+
+#include <algorithm>
+
+namespace paceline::core::ps {
+namespace {
+
+// Returns the batches that one machine would need to learn what the workers learn in a second.
+// Workers whose fixed share is unknown get `usual_fixed`.
+double learning_speed(std::span<const StepCost> workers, std::uint64_t count, double usual_fixed) {
+  constexpr double kLossPerBatchInFlight = 0.2;
+  const auto parts = static_cast<double>(count);
+  double batches = 0;
+  for (const StepCost& cost : workers) {
+    if (cost.batch == 0) continue;
+    const double fixed = cost.fixed.value_or(usual_fixed);
+    batches += 1 / (parts * cost.exchange + cost.batch * (parts * fixed + 1 - fixed));
+  }
+  const double in_flight = static_cast<double>(workers.size()) / parts;
+  return batches * (1 - kLossPerBatchInFlight * (in_flight - 1));
+}
+
+std::optional<double> mean_fixed_share(std::span<const StepCost> workers) {
+  double sum = 0;
+  double count = 0;
+  for (const StepCost& cost : workers) {
+    sum += cost.fixed.value_or(0);
+    count += cost.fixed ? 1 : 0;
+  }
+  return count > 0 ? std::optional(sum / count) : std::nullopt;
+}
+
+}  // namespace
+
+// The first batches warm the workers up. Later the probes get rare, so they cost next to
+// nothing.
+bool PartCount::is_probe() const { return batches_ == 4 || batches_ == 16 || batches_ % 128 == 64; }
+
+std::uint64_t PartCount::next(const BatchSplit& split, std::span<const StepCost> workers) {
+  // A script may compile each new size, so the number changes only for a clear gain.
+  constexpr double kMinGain = 1.03;
+  ++batches_;
+  const std::uint64_t count = std::max<std::uint64_t>(workers.size(), 1);
+  const std::uint64_t fewer = split.parts(count - 1);
+  const std::uint64_t more = split.parts(count);
+  if (const std::optional<double> fixed = mean_fixed_share(workers)) {
+    const double gain =
+        learning_speed(workers, more, *fixed) / learning_speed(workers, fewer, *fixed);
+    if (!has_part_for_each_ || gain > kMinGain || gain < 1 / kMinGain)
+      has_part_for_each_ = gain > 1;
+  }
+  const std::uint64_t parts = has_part_for_each_.value_or(false) ? more : fewer;
+  if (!is_probe()) return parts;
+  // With many workers, the two choices are too similar. Smaller parts need no more memory.
+  if (count > 3) return split.parts(2 * parts);
+  return parts == more ? fewer : more;
+}
+
+}  // namespace paceline::core::ps

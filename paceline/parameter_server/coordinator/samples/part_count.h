@@ -1,0 +1,32 @@
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <span>
+
+#include "paceline/core/batch_split.h"
+#include "paceline/core/run_stats.h"
+
+// Under an asynchronous policy, n workers divide a batch into n parts. They then learn as much from
+// it as one machine does. With n - 1 parts the gradients are staler, which costs about 20% / (n -
+// 1) of the learning. But each part has a fixed cost in its pass and in its exchange. So the run
+// takes n - 1 parts if that saves more time than it costs learning (docs/explanation/learning.md).
+namespace paceline::core::ps {
+
+// Chooses the number of parts of each batch of a script.
+//
+// The fixed cost of a pass shows only in parts of two sizes. So a few batches are *probes*, which
+// have another number of parts.
+class PartCount {
+ public:
+  // Call it once for each batch. `workers` are the costs of those that train now.
+  std::uint64_t next(const BatchSplit& split, std::span<const StepCost> workers);
+
+ private:
+  bool is_probe() const;
+
+  std::uint64_t batches_ = 0;
+  std::optional<bool> has_part_for_each_;  // Null until the fixed cost of some worker is known.
+};
+
+}  // namespace paceline::core::ps
