@@ -173,6 +173,11 @@ void each_key(C& config, const Visit& visit) {
             "`backdated` corrects sgd and adam for stale and partial updates, and lowers the "
             "learning rate of stale ones at the end. `none` does neither."},
         optimizer.momentum_scale);
+  visit(Key{"optimizer.clip_spikes",
+            "The servers clip each gradient at this multiple of the usual norm, such as 1.5. That "
+            "keeps sgd stable with stale gradients, but gives rare samples less weight. 0: off.",
+            {0, 1e6}},
+        optimizer.clip_spikes);
   visit(Key{"optimizer.schedule.name", "constant, step or cosine."}, optimizer.schedule.name);
   visit(Key{"optimizer.schedule.at",
             "step: shares of the budget where the learning rate falls.",
@@ -199,7 +204,7 @@ void each_key(C& config, const Visit& visit) {
   visit(Key{"sync.compression",
             "Lockstep: how synchronous steps send 16-bit gradients, as `bf16` (if unset) or "
             "`float32`. Parameter server: `float32`, or the lossy `int8`, `int4` or `lowrank:R` "
-            "for pushes and pulls on all links. `lowrank:R` sends factors of rank R (0 to 64, "
+            "for pushes and pulls. `lowrank:R` sends factors of rank R (0 to 64, "
             "default 4) and about one bit for each weight. If unset, "
             "asynchronous policies use `int4` on slow links."},
         sync.compression);

@@ -440,6 +440,8 @@ Status check_parameter_server(const RunSpec& config) {
   if (given.split_batches == SplitBatches::On && !config.is_script())
     return lacks("split batches", "sync.split_batches");
   if (!given.take_over && has_code) return lacks("takeovers", "sync.take_over");
+  if (config.optimizer.clip_spikes > 0 && has_code)
+    return lacks("clipping of spikes", "optimizer.clip_spikes");
   if (given.exchange == core::Transport::Collective) return lacks("all-reduce", "sync.exchange");
   if (given.exact) return lacks("exact gradients", "sync.exact");
   if (given.compression_type() == Compression::BFloat16)
@@ -471,6 +473,10 @@ Status check_lockstep(const RunSpec& config) {
     return wrong(cat("only the parameter server compresses with ", compression::to_string(*spec)),
                  "add --sync POLICY or --code CODE, or use --merge in place of this setting",
                  "sync.compression");
+  }
+  if (config.optimizer.clip_spikes > 0) {
+    return wrong("only the parameter server clips spikes",
+                 "add --sync POLICY, or clip in the script", "optimizer.clip_spikes");
   }
   return config.sync.merge ? check_merge(config) : Status{};
 }
@@ -668,6 +674,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.lr = config.optimizer.lr;
   options.lr_scale = config.optimizer.lr_scale;
   options.momentum_scale = config.optimizer.momentum_scale;
+  options.clip_spikes = config.optimizer.clip_spikes;
   options.schedule = config.optimizer.schedule;
   options.evaluation.every_samples = config.train.eval_every_samples;
   options.evaluation.target_accuracy = config.train.target_accuracy;

@@ -121,6 +121,7 @@ struct RunSpec {
     double lr = 0.1;
     optim::LrScale lr_scale = optim::LrScale::PerSample;
     optim::MomentumScale momentum_scale = optim::MomentumScale::Backdated;
+    double clip_spikes = 0;
     optim::Schedule schedule;
     bool operator==(const Optimizer&) const = default;
   } optimizer;

@@ -574,7 +574,7 @@ void Coordinator::from_server(std::uint32_t server, const protocol::ShardState& 
   if (!checkpoint) return;
   if (const Status finite = check_finite(*checkpoint); !finite) {  // The earlier checkpoints stay.
     return finish(
-        {ExitCode::Failed, cat(to_string(finite.error()), ". Lower the learning rate")});
+        {ExitCode::Failed, cat(to_string(finite.error()), ". ", training_->norms().remedy())});
   }
   if (shutdown_) return shutdown_->save(std::move(*checkpoint));
   checkpointer_.write(Save::When::Running, std::move(*checkpoint));

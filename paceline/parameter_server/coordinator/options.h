@@ -51,6 +51,7 @@ struct CoordinatorOptions {
   double lr = 0.1;
   optim::LrScale lr_scale = optim::LrScale::PerSample;
   optim::MomentumScale momentum_scale = optim::MomentumScale::None;
+  double clip_spikes = 0;  // Limit of a gradient's norm over the usual norm. 0: no limit.
   optim::Schedule schedule;
   EvaluationOptions evaluation;
   Timeouts timeouts;

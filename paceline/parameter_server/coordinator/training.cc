@@ -149,11 +149,22 @@ void Training::apply(std::vector<PendingPush> pushes, protocol::Decide& decide) 
   // which.
   std::ranges::sort(pushes, {},
                     [](const PendingPush& push) { return std::pair(push.first.begin, push.id); });
-  decide.updates.push_back(update_rule_.make(pushes, assignment_->weigh(pushes)));
+  decide.updates.push_back(update_rule_.make(pushes, assignment_->weigh(pushes), norms_.limit()));
+  watch_norms(pushes);
   compare_with_one_machine(decide.updates.back());
   metrics_.applied(pushes, assignment_->settle(pushes), version_);
   metrics_.set_progress(++version_, ledger_);
   quarantine_.settled(pushes);
+}
+
+void Training::watch_norms(std::span<const PendingPush> pushes) {
+  for (const PendingPush& push : pushes) {
+    if (!norms_.take(push)) continue;
+    raise_alert(metrics_.stats(), out_, AlertKind::Divergence, push.id.worker,
+                cat("training seems to diverge after ", ledger_.applied_units(), " ",
+                    options_.unit(), ": the gradients are far larger than ever before"),
+                norms_.remedy());
+  }
 }
 
 void Training::compare_with_one_machine(const protocol::Update& update) {
@@ -335,6 +346,9 @@ void Training::note_empty(const PushId& push) {
   if (!is_here(push.worker) && std::ranges::any_of(roster_.ready_workers(), is_here)) return;
   if (empty_.count++ == 0) empty_.first_worker = push.worker;
   if (empty_.count < 10 + 2 * std::uint64_t{slots_.size()}) return;
+  if (norms_.has_diverged())
+    return end({ExitCode::Failed, cat("training has diverged, and no gradient is finite any more. ",
+                                      norms_.remedy())});
   end({ExitCode::Failed, cat("the last ", empty_.count, " pushes had no gradient: ",
                              metrics_.last_problem(empty_.first_worker))});
 }

@@ -11,6 +11,7 @@
 #include "paceline/parameter_server/coordinator/checkpointer.h"
 #include "paceline/parameter_server/coordinator/compression_choice.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
+#include "paceline/parameter_server/coordinator/gradient_norms.h"
 #include "paceline/parameter_server/coordinator/link_estimates.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
@@ -89,6 +90,7 @@ class Training {
   const std::optional<Stop>& ending() const { return ending_; }  // null: training goes on
 
   Quarantine& quarantine() { return quarantine_; }
+  const GradientNorms& norms() const { return norms_; }
   const Ledger& ledger() const { return ledger_; }
   // Some worker has a step, or is about to ask for one.
   bool expects_push() const {
@@ -108,6 +110,7 @@ class Training {
   void carry_out(const sync::Event& event, const sync::Decision& decision);
   void apply(const sync::Apply& apply, protocol::Decide& decide);
   void apply(std::vector<PendingPush> pushes, protocol::Decide& decide);
+  void watch_norms(std::span<const PendingPush> pushes);
   void compare_with_one_machine(const protocol::Update& update);
   void leave_out_outliers(std::vector<PendingPush>& pushes, protocol::Decide& decide);
   void note_contributions(const sync::Decision& decision);
@@ -147,6 +150,7 @@ class Training {
   CompressionChoice compression_{options_, roster_.machines(), metrics_.stats(),
                                  strategy_.policy().is_asynchronous() && !strategy_.code()};
   Quarantine quarantine_;
+  GradientNorms norms_{options_, roster_, strategy_};
   StepDeadlines deadlines_;
   StepCosts costs_{metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};

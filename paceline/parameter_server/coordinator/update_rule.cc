@@ -9,12 +9,14 @@ namespace {
 // The update clips the mean of its pushes, as their script would clip the gradient of one batch. A
 // single plain push brings its norm. For any other mean, DecisionLog gets the norm from the
 // servers.
-void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes) {
+void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes, float max_norm) {
   if (update.weight == 0) return;
   for (const PendingPush& push : pushes) {
     update.max_norm = std::max(update.max_norm, push.reduction.max_norm);
     update.max_value = std::max(update.max_value, push.reduction.max_value);
   }
+  if (max_norm > 0 && (update.max_norm == 0 || max_norm < update.max_norm))
+    update.max_norm = max_norm;
   if (update.max_norm > 0 && update.weights.size() == 1)
     update.norm = std::max(pushes.front().norm, 0.0);
 }
@@ -23,7 +25,8 @@ void add_clipping(protocol::Update& update, std::span<const PendingPush> pushes)
 
 // If an update has m samples of a superstep that was planned to have M, it moves the model by m/M
 // of that superstep's steps. No update moves the model further than one step would.
-protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Weights& weights) {
+protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Weights& weights,
+                                  float max_norm) {
   const double done = static_cast<double>(ledger_.applied_count() + ledger_.skipped_count()) /
                       static_cast<double>(std::max<std::uint64_t>(ledger_.samples(), 1));
   const auto step_size = [&](const PendingPush& push) {
@@ -41,7 +44,7 @@ protocol::Update UpdateRule::make(std::span<const PendingPush> pushes, const Wei
                           .lr = static_cast<float>(lr * rate),
                           .share = static_cast<float>(std::min(weights.share, 1.0)),
                           .weights = weights.each};
-  add_clipping(update, pushes);
+  add_clipping(update, pushes, max_norm);
   for (const PendingPush& push : pushes) {
     update.pushes.push_back(push.id);
     behind_.note(static_cast<double>(ledger_.applied_count() - push.samples_applied) /

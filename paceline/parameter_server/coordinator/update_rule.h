@@ -20,7 +20,9 @@ class UpdateRule {
       : options_(options), roster_(roster), ledger_(ledger), stats_(stats) {}
 
   // Call it before the ledger settles the pushes, because the schedule reads the ledger.
-  protocol::Update make(std::span<const PendingPush> pushes, const Weights& weights);
+  // `max_norm` is the run's own limit for the gradient, beside that of a script. 0 means none.
+  protocol::Update make(std::span<const PendingPush> pushes, const Weights& weights,
+                        float max_norm = 0);
 
   double mean_staleness() const { return behind_.value(); }  // in steps
   void resume(double mean_staleness, Version version) { behind_ = {mean_staleness, version}; }

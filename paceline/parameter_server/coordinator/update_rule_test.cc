@@ -120,6 +120,44 @@ TEST_F(UpdateRuleTest, EachWholeBatchOfAScriptIsAnUpdateOfTwoStepsOverTheWorkers
   }
 }
 
+// A script's only worker pushes gradients with the given norms.
+struct SpikeTest : CoordinatorTest {
+  // Returns the update of the last push.
+  protocol::Update push(std::span<const double> norms) {
+    options_.stream_unit = StreamUnit::Batches;
+    options_.batch_size = 1;
+    make("asp", 1, 1000);
+    start();
+    protocol::Update update;
+    for (Step step = 0; step < norms.size(); ++step) {
+      const protocol::Held report{.push = {{0}, 1, step}, .samples = 1, .norm = norms[step]};
+      say(server_node(0), report);
+      update = sent<protocol::Decide>(say(server_node(1), report)).at(0).updates.at(0);
+    }
+    return update;
+  }
+};
+
+TEST_F(SpikeTest, TheServersClipOnlyIfSomebodyAsks) {
+  constexpr double kRareSample[] = {1, 1, 1, 5000};
+  EXPECT_EQ(push(kRareSample).max_norm, 0);
+  EXPECT_FLOAT_EQ(push(kRareSample).lr, 0.1F);
+  EXPECT_THAT(stats().alerts, IsEmpty());
+  options_.clip_spikes = 1.5;
+  EXPECT_EQ(push(kRareSample).max_norm, 1.5);
+  EXPECT_EQ(push(kRareSample).norm, 5000);
+}
+
+TEST_F(SpikeTest, ARunThatDivergesUnderSgdRecommendsClipping) {
+  constexpr double kExplosion[] = {1, 1, 3, 30, 900, 2e4, 1e6};
+  for (const std::string name : {"sgd", "adam"}) {
+    options_.optimizer.name = name;
+    push(kExplosion);
+    ASSERT_THAT(stats().alerts, SizeIs(1));
+    EXPECT_EQ(stats().alerts[0].fix.find("clip_spikes") != std::string::npos, name == "sgd");
+  }
+}
+
 // Three of four push and all die: once they had moved the model four times too far.
 TEST_F(UpdateRuleTest, NoUpdateMovesFurtherThanAWholeSuperstep) {
   make("bsp", 4, 100);

@@ -1,0 +1,36 @@
+#include "paceline/parameter_server/coordinator/gradient_norms.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace paceline::core::ps {
+
+// A rare sample can have a huge gradient too, but the next one is usual again. After an explosion
+// the next gradient is even larger, or not finite.
+bool GradientNorms::take(const PendingPush& push) {
+  constexpr double kRemembered = 100;  // pushes
+  constexpr double kPeakGrowth = 1.1;
+  constexpr double kExplosion = 1000;
+  const double norm = push.norm;
+  const bool is_huge = count_ > 0 && norm > kExplosion * peak_;
+  const bool has_exploded = std::exchange(was_huge_, is_huge) && (is_huge || push.trained.empty());
+  if (norm > 0) {
+    peak_ = std::max(peak_, count_ == 0 ? norm : std::min(norm, kPeakGrowth * peak_));
+    const double bounded = count_ == 0 ? norm : std::min(norm, 2 * usual_);
+    usual_ += (bounded - usual_) / std::min(++count_, kRemembered);
+  }
+  return has_exploded && !std::exchange(has_diverged_, true);
+}
+
+// Adam's steps do not grow with the gradient, so clipping helps it little.
+std::string GradientNorms::remedy() const {
+  const auto& configs = roster_.optimizer_configs();
+  const bool is_sgd = !configs.empty() && configs.front().name == "sgd";
+  if (!is_sgd || options_.clip_spikes > 0 || strategy_.code() ||
+      !strategy_.policy().is_asynchronous())
+    return "Lower the learning rate";
+  return "Lower the learning rate, or add --set optimizer.clip_spikes=1.5, which keeps SGD stable "
+         "with stale gradients, but gives rare samples less weight";
+}
+
+}  // namespace paceline::core::ps
