@@ -10,6 +10,7 @@
 #include "paceline/launch/job_scheduler.h"
 #include "paceline/launch/joining.h"
 #include "paceline/launch/load_config.h"
+#include "paceline/os/untrusted_path.h"
 
 namespace paceline::cli {
 namespace {
@@ -27,6 +28,7 @@ Result<runtime::Application> application_of(const launch::JoinArgs& args) {
 }
 
 bool is_compiled(const std::string& file) {
+  if (!os::check_no_special_file(file)) return false;
   std::string magic(4, '\0');
   std::ifstream(file, std::ios::binary).read(magic.data(), std::ssize(magic));
   return magic == "\177ELF";

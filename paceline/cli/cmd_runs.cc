@@ -108,9 +108,12 @@ int cmd_report(const ReportArgs& args) {
     summaries.push_back(*summary);
     runs.push_back(report::read_run(results));
   }
-  if (auto ok = store::write_file(args.output, page::report_html(report::page_data(runs))); !ok) {
-    return launch::report_error(ok.error(), args.json);
-  }
+  // The default name may be a link that has come with a downloaded folder.
+  const std::string html = page::report_html(report::page_data(runs));
+  const Status written = args.output == ReportArgs{}.output
+                             ? store::write_file(args.output, html)
+                             : launch::write_named_file(args.output, html);
+  if (!written) return launch::report_error(written.error(), args.json);
   if (args.json) {
     launch::print_json({{"report", args.output}, {"runs", summaries}});
   } else {

@@ -21,7 +21,6 @@
 #include "paceline/page/page.h"
 #include "paceline/report/report.h"
 #include "paceline/report/table.h"
-#include "paceline/store/run_folder.h"
 
 namespace paceline::lab {
 namespace {
@@ -218,7 +217,7 @@ Result<Comparison> simulate(const SimArgs& args, const Laboratory& laboratory,
   if (comparison->policies.empty()) return fail(comparison->failed.front().error);
   if (auto ok = check_files(); !ok) return fail(ok.error());
   if (args.report.empty()) return comparison;
-  if (auto ok = store::write_file(args.report, comparison_html(*comparison)); !ok) {
+  if (auto ok = launch::write_named_file(args.report, comparison_html(*comparison)); !ok) {
     return fail(ok.error());
   }
   return comparison;

@@ -2,8 +2,8 @@
 
 #include <cstring>
 #include <filesystem>
-#include <fstream>
 #include <limits>
+#include <sstream>
 #include <system_error>
 #include <utility>
 
@@ -35,11 +35,13 @@ Result<ClusterSpec> cluster_of_folder(const fs::path& path) {
   // Resolve a link such as `latest` to get the run's name.
   const fs::path there = fs::canonical(path, error);
   const store::RunFolder folder{error ? path : there};
-  std::ifstream decisions(folder.decisions());
-  if (!decisions) {
+  if (store::is_missing(folder.decisions())) {
     return fail(Code::NotFound, "this folder has no decisions.jsonl",
                 "give the folder of a run that `paceline train` made", path.string());
   }
+  auto text = store::read_file(folder.decisions());
+  if (!text) return fail(text.error());
+  std::istringstream decisions(std::move(*text));
   auto cluster = cluster_of_run(decisions, folder.decisions().string());
   const auto config = store::read_run_spec(folder.config().string());
   if (!cluster || !config) return cluster;
@@ -58,7 +60,7 @@ Result<ClusterSpec> cluster_of_file(const std::string& name) {
   const auto text = store::read_file(name);
   if (!text) return fail(text.error());
   if (fs::path(name).extension() == ".jsonl") {
-    std::ifstream decisions(name);
+    std::istringstream decisions(*text);
     return cluster_of_run(decisions, name);
   }
   return parse_cluster(*text, name);

@@ -315,7 +315,7 @@ Status write_results(const Hosting& hosting, const HostResult& result,
   if (folder.path != result.folder.path) (void)store::write_file(result.folder.summary(), text);
   Status ok = store::write_file(folder.summary(), text);
   if (ok) ok = store::write_file(folder.report(), html);
-  if (ok && !hosting.report.empty()) ok = store::write_file(hosting.report, html);
+  if (ok && !hosting.report.empty()) ok = write_named_file(hosting.report, html);
   return ok;
 }
 

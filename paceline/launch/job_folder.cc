@@ -10,6 +10,7 @@
 #include "paceline/os/events.h"
 #include "paceline/os/process.h"
 #include "paceline/os/secret_file.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/run_folder.h"
 
@@ -21,6 +22,10 @@ JobFolder::JobFolder(std::filesystem::path path, Duration lost_after)
       lost_after_(lost_after) {}
 
 Result<std::string> JobFolder::open(const std::string& command) const {
+  // This class replaces and deletes files in these folders.
+  for (const std::filesystem::path& folder : {path_.parent_path(), path_, own_.parent_path()}) {
+    if (auto ok = os::check_no_link(folder); !ok) return fail(ok.error());
+  }
   const auto read = [&] { return os::read_secret(path_ / "command"); };
   if (auto first = read(); first || first.error().code != Code::NotFound) return first;
   std::error_code error;  // The write says what is wrong.

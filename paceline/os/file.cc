@@ -13,6 +13,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/os/spill.h"
+#include "paceline/os/untrusted_path.h"
 
 namespace paceline::os {
 
@@ -22,7 +23,8 @@ Fd open_to_read(const fs::path& path) { return Fd(open(path.c_str(), O_RDONLY | 
 
 Fd open_to_append(const fs::path& path, Append how) {
   const int mode = how == Append::ToEmptied ? O_TRUNC : how == Append::ToEnd ? 0 : O_NONBLOCK;
-  return Fd(open(path.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | mode, 0644));
+  return Fd(
+      open(path.c_str(), O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW | O_CLOEXEC | mode, 0644));
 }
 
 bool try_lock(const Fd& file) {
@@ -77,6 +79,7 @@ bool reopen(const Fd& fd, const fs::path& path) {
 }
 
 Result<Payload> map_file(const std::string& path) {
+  if (auto ok = check_no_special_file(path); !ok) return fail(ok.error());
   const Fd file = open_to_read(path);
   struct stat status {};
   const bool is_known = file.is_open() && fstat(file.get(), &status) == 0;

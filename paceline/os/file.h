@@ -20,7 +20,7 @@ enum class Append : std::uint8_t {
   ToEmptied,
   WithoutWaiting,  // The call fails if the path is a pipe without a reader.
 };
-Fd open_to_append(const std::filesystem::path& path, Append how = Append::ToEnd);
+Fd open_to_append(const std::filesystem::path& path, Append how = Append::ToEnd);  // Never a link.
 // The lock lasts while the file is open. Returns false only if another process has it.
 bool try_lock(const Fd& file);
 Fd open_in_memory();  // A new file without a name, which needs no disk.

@@ -6,6 +6,7 @@
 
 #include "paceline/base/text.h"
 #include "paceline/os/secret_file.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/store/checkpoint.h"
 
 namespace paceline::runtime {
@@ -19,7 +20,7 @@ constexpr std::size_t kLogKept = 1U << 20U;  // Bytes kept at each end of a log.
 std::uint64_t shorten(const std::filesystem::path& path) {
   std::error_code error;
   if (std::filesystem::file_size(path, error) < kMaxLog || error) return 0;
-  const auto text = store::read_file(path);
+  const auto text = os::read_at_most(path, UINT64_MAX);
   if (!text || text->size() < kMaxLog) return 0;
   // A progress bar may never end its line. Then find() gives npos, and npos + 1 is 0.
   const std::size_t tail = text->size() - kLogKept;

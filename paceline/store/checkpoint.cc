@@ -22,6 +22,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
 #include "paceline/os/spill.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline {
@@ -133,8 +134,10 @@ const Type* find_type(std::string_view name) {
 // A Writer counts and hashes the bytes that it writes.
 class Writer {
  public:
-  explicit Writer(fs::path path)
-      : path_(std::move(path)), file_(std::fopen(fresh().c_str(), "wbe")) {}
+  explicit Writer(fs::path path) : path_(std::move(path)) {
+    std::remove(fresh().c_str());  // A resumed run may have adopted a link of this name.
+    file_ = std::fopen(fresh().c_str(), "wbxe");
+  }
   ~Writer() {
     if (file_ != nullptr) std::fclose(file_);
     std::error_code error;
@@ -166,7 +169,7 @@ class Writer {
   std::string fresh() const { return cat(path_.string(), kNew); }
 
   fs::path path_;
-  std::FILE* file_;
+  std::FILE* file_ = nullptr;
   Sha256 hash_;
   std::uint64_t size_ = 0;
   bool is_in_place_ = false;
@@ -388,7 +391,8 @@ Result<SavedModel> read_checked(const fs::path& path, const Manifest::File& writ
   auto file = os::map_file(path.string());
   if (!file) return fail(file.error());
   Sha256 hash;
-  read_in_slices(*file, [&](std::span<const std::byte> bytes) { hash.update(bytes); });
+  if (size_of(*file) == written.bytes)
+    read_in_slices(*file, [&](std::span<const std::byte> bytes) { hash.update(bytes); });
   if (size_of(*file) != written.bytes || hash.hex() != written.sha256) {
     return fail(Code::Corruption, "this file has changed since it was written", {}, path.string());
   }
@@ -533,6 +537,7 @@ std::string adopted_name(const std::string& old, std::set<std::string>& taken) {
 }
 
 Status link_or_copy(const fs::path& from, const fs::path& to) {
+  if (auto ok = os::check_no_special_file(from); !ok) return ok;
   std::error_code error;
   fs::create_hard_link(from, to, error);
   if (error) fs::copy_file(from, to, error);
@@ -781,9 +786,7 @@ Status adopt_checkpoints(const fs::path& from, const fs::path& to) {
     for (const std::string_view part : {kModel, kState, kRun, kHalf}) {
       const fs::path old = from / cat(each.name, part);
       const fs::path fresh = to / cat(name, part);
-      std::error_code error;
-      // The new run may write to a file of the name kHalf, and would follow a foreign link.
-      if (is_missing(old) || (part == kHalf && fs::is_symlink(old, error))) continue;
+      if (is_missing(old)) continue;
       if (Status copied = link_or_copy(old, fresh); !copied) return copied;
     }
   }

@@ -6,7 +6,6 @@
 #include <cstdio>
 #include <cstring>
 #include <ctime>
-#include <fstream>
 #include <iterator>
 #include <system_error>
 
@@ -14,6 +13,7 @@
 #include "paceline/os/file.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/self.h"
+#include "paceline/os/untrusted_path.h"
 
 namespace paceline::store {
 namespace {
@@ -55,22 +55,33 @@ Status make_parent(const fs::path& dir) {
   return error ? no_folder(dir, error) : Status{};
 }
 
-// Points `latest` at the run. A failure is not an error, because some file systems have no links.
-void point_latest(const fs::path& dir, const fs::path& run) {
-  std::error_code error;
-  const fs::path link = dir / "latest";
-  if (fs::exists(link, error) && !fs::is_symlink(link, error)) return;
-  const fs::path fresh = dir / cat(".latest.", os::process_id());
-  fs::remove(fresh, error);
-  fs::create_symlink(run.lexically_relative(dir), fresh, error);
-  if (!error) fs::rename(fresh, link, error);
-}
-
 // A folder that cannot be read may be a run, unless it is another user's.
 bool is_run(const fs::path& path) {
   std::error_code error;
   if (fs::exists(path / "config.toml", error)) return true;
   return error && error != std::errc::permission_denied && fs::is_directory(path, error);
+}
+
+// A run may have lost its config.toml. Its name still begins with its date and time.
+bool is_link_to_run(const fs::path& link) {
+  constexpr std::size_t kStampSize = 16;  // As in "20261130-214501-".
+  std::error_code error;
+  const std::string name = fs::read_symlink(link, error).filename();
+  const bool has_stamp =
+      name.size() > kStampSize && name.find_first_not_of("0123456789-") >= kStampSize;
+  return !error && (has_stamp || is_run(link));
+}
+
+// Points `latest` at the run. A failure is not an error, because some file systems have no links.
+// `dir` may lead to any folder of the user, where `latest` may mean something else.
+void point_latest(const fs::path& dir, const fs::path& run) {
+  std::error_code error;
+  const fs::path link = dir / "latest";
+  if (fs::exists(link, error) && !is_link_to_run(link)) return;
+  const fs::path fresh = dir / cat(".latest.", os::process_id());
+  fs::remove(fresh, error);
+  fs::create_symlink(run.lexically_relative(dir), fresh, error);
+  if (!error) fs::rename(fresh, link, error);
 }
 
 }  // namespace
@@ -93,7 +104,10 @@ fs::path RunFolder::log(NodeId node) const {
 Result<RunFolder> make_run_folder(const RunSpec& config, std::chrono::system_clock::time_point now,
                                   const std::string& follows, bool is_aside) {
   fs::path dir = config.run.dir;
-  if (is_aside) dir /= kAside;
+  if (is_aside) {
+    dir /= kAside;
+    if (auto ok = os::check_no_link(dir); !ok) return fail(ok.error());
+  }
   if (auto ok = make_parent(dir); !ok) return fail(ok.error());
   const std::string_view policy =
       config.is_lockstep() ? "lockstep" : split(config.sync.policy, ':').front();
@@ -170,16 +184,14 @@ std::string absolute_path(const fs::path& path) {
   return error ? path : absolute;
 }
 
-Status write_file(const fs::path& name, std::string_view content) {
-  // This writes through a link, and never replaces a device or a pipe.
+Status write_file(const fs::path& path, std::string_view content) {
+  // The rename below follows no link. But it would replace a link, a device or a pipe.
+  if (auto ok = os::check_no_link(path); !ok) return ok;
   std::error_code unknown;
-  if (const auto there = fs::status(name, unknown);
+  if (const auto there = fs::status(path, unknown);
       fs::exists(there) && !fs::is_regular_file(there)) {
-    return refused(name, "this path exists, and is not a file", "name another");
+    return refused(path, "this path exists, and is not a file", "name another");
   }
-  const auto followed = os::follow_own_links(name);
-  if (!followed) return fail(followed.error());
-  const fs::path& path = *followed;
   const fs::path fresh = path.string() + ".paceline-new";  // NAME.new may be the user's.
   const auto failed = [&](std::string_view what) {
     const std::string why = std::strerror(errno);
@@ -199,22 +211,9 @@ Status write_file(const fs::path& name, std::string_view content) {
 }
 
 Result<std::string> read_file(const fs::path& path) {
-  std::error_code error;
-  if (is_missing(path)) {
-    return fail(Code::NotFound, "there is no such file", "check the path", path.string());
-  }
-  if (fs::is_directory(path, error)) return refused(path, "this is a folder", "name a file");
-  if (fs::is_character_file(path, error)) {  // /dev/zero has no end
-    return refused(path, "this is a device", "name a file");
-  }
-  std::ifstream file(path, std::ios::binary);
-  std::string text;
-  for (std::array<char, 4096> piece{}; file;) {
-    file.read(piece.data(), piece.size());
-    text.append(piece.data(), static_cast<std::size_t>(file.gcount()));
-  }
-  if (file.eof()) return text;
-  return refused(path, cat("the file cannot be read: ", std::strerror(errno)), kCheckAccess);
+  constexpr std::uint64_t kMaxBytes = 256U
+                                      << 20U;  // The limit of decisions.jsonl and of JSON files.
+  return os::read_at_most(path, kMaxBytes);
 }
 
 bool is_missing(const fs::path& path) {

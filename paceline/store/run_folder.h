@@ -81,9 +81,9 @@ Status make_sub_folders(const RunFolder& run);
 // Returns the path as it is seen from any working directory. Links are not resolved.
 std::string absolute_path(const std::filesystem::path& path);
 
-// Writes a file whole or not at all, by renaming a temporary file.
+// Writes a file whole or not at all, by renaming a temporary file. It refuses a link.
 Status write_file(const std::filesystem::path& path, std::string_view content);
-// Returns Code::NotFound, or Code::Refused if the file cannot be read.
+// Reads up to 256 MiB, with the errors of os::read_at_most().
 Result<std::string> read_file(const std::filesystem::path& path);
 // Returns true only if the disk says that nothing is there, and false after an error.
 bool is_missing(const std::filesystem::path& path);

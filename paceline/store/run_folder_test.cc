@@ -92,6 +92,13 @@ TEST_F(RunFolderTest, AFollowerOnASharedDiskDoesNotBecomeTheLatestRun) {
   EXPECT_EQ(find_run(config_.run.dir, "latest")->name(), other->name());
 }
 
+TEST_F(RunFolderTest, ALinkThatLeadsToNoRunStays) {
+  fs::create_directories(root_ / "runs/release");
+  fs::create_symlink("release", root_ / "runs/latest");
+  ASSERT_TRUE(make());
+  EXPECT_EQ(fs::read_symlink(root_ / "runs/latest"), "release");
+}
+
 TEST_F(RunFolderTest, AFileInItsPlaceIsRefused) {
   std::ofstream(root_ / "runs") << "x";
   EXPECT_THAT(refusal(), HasSubstr("this is a file"));

@@ -38,6 +38,7 @@
 #include "paceline/base/text.h"
 #include "paceline/cluster/agent.h"
 #include "paceline/core/agreement.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/store/key_table.h"
 
@@ -519,6 +520,7 @@ Result<RunSpec> Reader::finish(std::span<const Override> overrides, const SpecCh
   if (ok) ok = check_cluster(config_);
   if (ok && check) ok = check(config_);
   if (ok) return std::move(config_);
+  if (ok.error().where.find('/') != std::string::npos) return fail(ok.error());  // It names a file.
   // The error's `where` is a key, and the user gets that key's location.
   const auto found = locations_.find(ok.error().where);
   return fail_at(ok.error(), found == locations_.end() ? name_ : found->second);
@@ -603,6 +605,7 @@ Result<RunSpec> read_run_spec(const std::string& path, std::span<const Override>
   std::error_code error;
   if (std::filesystem::is_directory(path, error)) return unusable("this is a folder");
   if (!std::filesystem::exists(path, error) && !error) return unusable("there is no such file");
+  if (auto ok = os::check_no_special_file(path); !ok) return unusable(ok.error().what);
   std::ifstream file(path, std::ios::binary);
   std::string text(kMaxFileBytes + 1, '\0');
   file.read(text.data(), static_cast<std::streamsize>(text.size()));

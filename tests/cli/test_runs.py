@@ -141,6 +141,9 @@ def test_a_report_follows_no_planted_link(paceline, runs, tmp_path):
     (target := tmp_path / "target").write_text("own")
     (tmp_path / "report.html.paceline-new").symlink_to(target)
     assert paceline("report", "latest").code == 0
+    (tmp_path / "report.html").unlink()
+    (tmp_path / "report.html").symlink_to(target)
+    assert "report.html: this is a link" in paceline("report", "latest").err
     (link := tmp_path / "link.html").symlink_to("target")
     if os.geteuid() == 0:  # Only root can make another user's link.
         os.lchown(link, 1, -1)

@@ -118,10 +118,12 @@ def test_a_signal_in_mid_step_ends_all_at_once(train, number, code):
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_signal_before_the_run_has_a_folder_is_no_failure(tmp_path, number, code):
-    config = tmp_path / "run.toml"
-    os.mkfifo(config)
-    process = subprocess.Popen([BIN / "paceline", "train", config], stderr=subprocess.PIPE, preexec_fn=hear_ctrl_c)
-    with config.open("w"):  # the command reads it now
+    reader, writer = os.pipe()
+    words = [BIN / "paceline", "train", "/dev/stdin"]
+    process = subprocess.Popen(words, stdin=reader, stderr=subprocess.PIPE, cwd=tmp_path, preexec_fn=hear_ctrl_c)
+    os.close(reader)
+    with open(writer, "wb", buffering=0) as config:
+        config.write(b"#" * 2 * fcntl.fcntl(config, fcntl.F_GETPIPE_SZ))  # It returns once the command reads.
         process.send_signal(number)
         _, errors = process.communicate(timeout=DEADLINE)
     assert (process.returncode, errors) == (code, b"")

@@ -8,6 +8,8 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/os/secret_file.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/report/summary.h"
 #include "paceline/store/run_folder.h"
 
@@ -48,10 +50,16 @@ int report_error(const Error& raw, bool json) {
   return to_int(exit_code_of(error));
 }
 
+Status write_named_file(const std::string& file, std::string_view content) {
+  if (auto ok = os::check_no_special_file(file); !ok) return ok;
+  return os::follow_own_links(file).and_then(
+      [&](const std::filesystem::path& target) { return store::write_file(target, content); });
+}
+
 Status check_writable(const std::string& file) {
   std::error_code error;
   if (std::filesystem::exists(file, error) && !std::filesystem::is_regular_file(file, error)) {
-    return store::write_file(file, {});  // This call fails, and says why.
+    return write_named_file(file, {});  // This call fails, and says why.
   }
   const std::string beside = file + ".paceline-try";
   if (auto ok = store::write_file(beside, {}); !ok) return fail_at(ok.error(), file);

@@ -22,6 +22,9 @@ void print_json(const nlohmann::ordered_json& value);
 // object to standard output. Returns the exit code.
 int report_error(const Error& error, bool json);
 
+// Writes a file whose path the user has typed. Unlike store::write_file(), it follows the user's
+// own links.
+Status write_named_file(const std::string& file, std::string_view content);
 // Checks that a file can be written, before a long run produces its content.
 Status check_writable(const std::string& file);
 

@@ -10,6 +10,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/tabular/npy.h"
 
@@ -50,12 +51,36 @@ std::uint64_t inputs_bytes(const Part& part, const Schema& schema) {
 
 std::uint64_t targets_bytes(const Part& part) { return npy_bytes(kNpyFloat32, {part.rows}); }
 
-Result<std::string> sha256_of_file(const fs::path& file) {
-  return os::map_file(file.string()).map([](const Payload& bytes) {
-    Sha256 hash;
-    read_in_slices(bytes, [&](std::span<const std::byte> slice) { hash.update(slice); });
-    return hash.hex();
+// In a table's inputs, NaN marks a missing number.
+bool has_invalid_float(std::span<const std::byte> bytes, bool is_table) {
+  bool is_invalid = false;
+  for (std::size_t at = 0; at + sizeof(float) <= bytes.size(); at += sizeof(float)) {
+    float value = 0;
+    std::memcpy(&value, &bytes[at], sizeof value);
+    is_invalid |= is_table ? std::isinf(value) : !std::isfinite(value);
+  }
+  return is_invalid;
+}
+
+struct FileScan {
+  std::string sha256;
+  bool has_invalid_value = false;
+};
+
+// A checksum does not vouch for the values, because anybody can write a manifest. The header is
+// text, whose bytes are all finite floats.
+Result<FileScan> scan_file(const fs::path& file) {
+  const auto bytes = os::map_file(file.string());
+  if (!bytes) return fail(bytes.error());
+  const auto array = NpyArray::parse(*bytes, file.string());
+  const bool has_floats = array && array->dtype() == kNpyFloat32;
+  Sha256 hash;
+  bool is_invalid = false;
+  read_in_slices(*bytes, [&](std::span<const std::byte> slice) {
+    hash.update(slice);
+    is_invalid = is_invalid || (has_floats && has_invalid_float(slice, array->shape().size() == 2));
   });
+  return FileScan{hash.hex(), is_invalid};
 }
 
 // A hidden file records that the file had this checksum while it had this stamp.
@@ -63,16 +88,25 @@ fs::path record_of(const fs::path& file) {
   return file.parent_path() / cat(".", file.filename().string(), ".verified");
 }
 
+// Returns an empty text if there is no usable record.
+std::string read_record(const fs::path& file) {
+  constexpr std::uint64_t kMaxRecordBytes = 1024;
+  return os::read_at_most(record_of(file), kMaxRecordBytes).value_or("");
+}
+
 Result<std::string> hash_and_record(const fs::path& file) {
   const std::string stamp = os::stamp_of(file);
-  const auto sha256 = sha256_of_file(file);
-  // A folder that is read-only is checked each time.
-  if (sha256) (void)store::write_file(record_of(file), cat(*sha256, " ", stamp));
-  return sha256;
+  const auto scan = scan_file(file);
+  if (!scan) return fail(scan.error());
+  // If the folder is read-only, or has a link in place of the record, each start checks the file.
+  (void)store::write_file(record_of(file),
+                          cat(scan->has_invalid_value ? "invalid" : scan->sha256, " ", stamp));
+  if (!scan->has_invalid_value) return scan->sha256;
+  return damaged_file(file, "the file is damaged: a value is not finite");
 }
 
 Status verify_file(const fs::path& file, const std::string& expected) {
-  if (store::read_file(record_of(file)) == cat(expected, " ", os::stamp_of(file))) return {};
+  if (read_record(file) == cat(expected, " ", os::stamp_of(file))) return {};
   const auto sha256 = hash_and_record(file);
   if (!sha256) return fail(sha256.error());
   return *sha256 == expected ? Status{} : foreign_file(file);
@@ -80,7 +114,7 @@ Status verify_file(const fs::path& file, const std::string& expected) {
 
 // A worker that has found the damage restarts, and must then stay out of the run.
 bool is_known_damaged(const fs::path& file, const std::string& expected) {
-  const std::string record = store::read_file(record_of(file)).value_or("");
+  const std::string record = read_record(file);
   return record.ends_with(cat(" ", os::stamp_of(file))) && !record.starts_with(expected);
 }
 
@@ -105,7 +139,7 @@ const float* floats_of(const NpyArray& array, std::uint64_t row) {
 Status check_classes(const NpyArray& targets, std::size_t classes) {
   for (std::uint64_t row = 0; classes > 0 && row < targets.rows(); ++row) {
     const float label = *floats_of(targets, row);
-    if (!(label >= 0 && label < static_cast<float>(classes)))
+    if (!(label >= 0 && label < static_cast<float>(classes) && label == std::floor(label)))
       return damaged_file(targets.name(), cat("row ", row, " has an invalid class"));
   }
   return {};
@@ -122,6 +156,15 @@ void read_inputs(const Schema& schema, const NpyArray& array, std::uint64_t row,
   standardize(*schema.image, {inputs, array.columns()});
 }
 
+// A stream would follow a link. One may be left in a folder that forbids deleting it.
+std::ofstream create_part_file(const fs::path& path) {
+  std::ofstream file;
+  if (os::open_to_append(path, os::Append::WithoutWaiting).is_open())
+    file.open(path, std::ios::binary);
+  if (!file.is_open()) file.setstate(std::ios::failbit);
+  return file;
+}
+
 }  // namespace
 
 PartWriter::PartWriter(const fs::path& folder, std::string name, const Schema& schema)
@@ -130,8 +173,8 @@ PartWriter::PartWriter(const fs::path& folder, std::string name, const Schema& s
             .class_counts = std::vector<std::uint64_t>(schema.labels.size())},
       dtype_(inputs_dtype(schema)),
       shape_(inputs_shape(schema, 0)),
-      inputs_(folder / part_.inputs_file(), std::ios::binary),
-      targets_(folder / part_.targets_file(), std::ios::binary) {
+      inputs_(create_part_file(folder / part_.inputs_file())),
+      targets_(create_part_file(folder / part_.targets_file())) {
   write_headers();
 }
 
@@ -199,6 +242,7 @@ Result<bool> has_part(const fs::path& folder, const Part& part, const Schema& sc
       return fail(Code::NotFound, cat("this file is missing, but ", part.name, " needs both files"),
                   "copy it here, or delete the other one", file.string());
     }
+    if (auto ok = os::check_no_special_file(file); !ok) return fail(ok.error());
     // A file that cannot be examined fails later, with the reason.
     std::error_code error;
     if (fs::file_size(file, error) != bytes && !error) return foreign_file(file);

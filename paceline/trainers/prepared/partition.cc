@@ -53,7 +53,7 @@ Result<os::Fd> begin_draft(const fs::path& folder) {
     return fail(Code::InvalidArgument, "this folder is not empty",
                 "give --out a new folder, or delete this one", folder.string());
   }
-  os::Fd mark = os::open_to_append(draft_mark(folder));
+  os::Fd mark = os::open_to_append(draft_mark(folder), os::Append::WithoutWaiting);
   if (!mark.is_open()) {
     return fail(Code::Refused, cat("this folder cannot be written: ", std::strerror(errno)),
                 "give --out another folder", folder.string());

@@ -1,6 +1,8 @@
 #include "paceline/trainers/prepared/prepare.h"
 
+#include <cerrno>
 #include <chrono>
+#include <cstring>
 #include <thread>
 #include <utility>
 
@@ -8,6 +10,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
 #include "paceline/os/secret_file.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/images/image.h"
 #include "paceline/trainers/prepared/conversion.h"
@@ -19,7 +22,7 @@ namespace {
 namespace fs = std::filesystem;
 
 // Raise it when the same input gives other files, so that no run reuses the old ones.
-constexpr int kConversionVersion = 2;
+constexpr int kConversionVersion = 3;
 
 Result<PreparedData> open_prepared(const fs::path& folder) {
   auto data = find_parts(folder);
@@ -89,7 +92,13 @@ Result<os::Fd> lock_preparations(const fs::path& cache, double seconds,
   fs::create_directories(cache.parent_path(), error);
   if (!error) os::make_secret_folder(cache, error);
   if (error) return unwritable(cache, error);
-  os::Fd lock = os::open_to_append(cache / ".lock");
+  const fs::path file = cache / ".lock";
+  if (auto ok = os::check_no_link(file); !ok) return fail(ok.error());
+  os::Fd lock = os::open_to_append(file, os::Append::WithoutWaiting);
+  if (!lock.is_open()) {
+    return fail(Code::Refused, cat("the lock file cannot be opened: ", std::strerror(errno)),
+                "remove it, or set run.dir to a folder that you may write to", file.string());
+  }
   for (double waited = 0; !os::try_lock(lock); waited += to_seconds(kPause)) {
     if (waited >= seconds) {
       return fail(Code::DeadlineExceeded, "another process is still preparing data here",
@@ -104,10 +113,10 @@ Result<os::Fd> lock_preparations(const fs::path& cache, double seconds,
 // The caller holds the lock. So an existing draft is what an interrupted process has left.
 Status convert_into(const store::RunSpec& spec, const fs::path& folder,
                     const OnProgress& on_progress) {
-  const fs::path draft = folder.parent_path() / "incomplete";
+  const fs::path draft = folder.parent_path() / ".paceline-incomplete";
   std::error_code error;
   fs::remove_all(draft, error);
-  fs::create_directory(draft, error);
+  if (!error) fs::create_directory(draft, error);
   if (error) return unwritable(draft, error);
   Status done =
       convert(spec, {.files = {spec.data.path}}, draft, on_progress).and_then([&](auto manifest) {
@@ -160,6 +169,7 @@ Result<PreparedData> prepare(const store::RunSpec& spec, const OnProgress& on_pr
   const auto name = folder_name(spec);
   if (!name) return fail(name.error());
   const fs::path folder = fs::path(spec.run.dir) / "prepared" / *name;
+  if (auto ok = os::check_no_link(folder.parent_path()); !ok) return fail(ok.error());
   if (auto reused = reuse_conversion(folder)) return *reused;
   const auto lock = lock_preparations(folder.parent_path(), spec.cluster.join_timeout, on_progress);
   if (!lock) return fail(lock.error());

@@ -8,6 +8,7 @@
 #include <zlib.h>
 
 #include "paceline/base/text.h"
+#include "paceline/os/untrusted_path.h"
 #include "paceline/trainers/tabular/npy.h"
 
 namespace paceline::train {
@@ -21,6 +22,7 @@ Result<ByteStream> open_bytes(const std::string& path) {
     return fail(Code::NotFound, "this is a folder", kFix, path);
   if (!std::filesystem::exists(path, error) && !error)
     return fail(Code::NotFound, "there is no such file", kFix, path);
+  if (auto ok = os::check_no_special_file(path); !ok) return fail(ok.error());
   const std::shared_ptr<gzFile_s> file(gzopen(path.c_str(), "rbe"), gzclose);
   if (!file) return fail(Code::Refused, "the file cannot be read", "check its permissions", path);
   const auto read = [file, path](std::span<char> buffer) -> Result<std::size_t> {

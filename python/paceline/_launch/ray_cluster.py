@@ -124,8 +124,10 @@ def _run_job(
     leader = job.run(command, [f"--min-machines={workers}", *options], (workers, workers), resources, os.getcwd())
     if not leader.has_summary:
         return leader.exit_code or 0, None
-    os.symlink(os.path.basename(job.path), f"{job.path}.link")
-    os.replace(f"{job.path}.link", f"{runs}/latest")
+    latest = pathlib.Path(runs, "latest")
+    if not latest.exists() or (latest.is_symlink() and (latest / "config.toml").exists()):  # Else it is the user's.
+        os.symlink(os.path.basename(job.path), f"{job.path}.link")
+        os.replace(f"{job.path}.link", latest)
     return leader.exit_code or 0, pathlib.Path(job.path)
 
 
