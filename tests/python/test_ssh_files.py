@@ -53,6 +53,15 @@ def test_secrets_environments_and_outside_links_stay_unless_the_user_says_otherw
     assert set(chosen(root).sizes) == {"train.py", "main.py", "data/a", ".hydra/a"}
 
 
+def test_a_maze_of_links_is_refused(root):
+    for level in range(12):
+        write(root, f"{level}/file", f"{level + 1}/file")
+        for name in "ab":
+            (root / f"{level}/{name}").symlink_to(f"../{level + 1}")
+    with pytest.raises(InvalidArgument, match="links lead to this folder"):
+        chosen(root)
+
+
 def test_outputs_stay_but_inputs_that_were_edited_during_a_run_travel(root):
     write(root, "data.json")
     chosen(root).confirm({"a": []}, False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import copy
 import hashlib
@@ -28,6 +29,7 @@ _DEFAULTS = pathspec.GitIgnoreSpec.from_lines([".*", "__pycache__/", "/runs/", *
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----(\s|\\n)+\w")
 _BUILT = re.compile(r"(\.so(\.\d+)*|/_?version\.py)$")
 _MAX_KEY_BYTES = 1 << 15
+_MAX_VISITS = 1000  # Paths to one folder. A maze of links has billions.
 SOURCES = (".py", ".sh", ".toml", ".yaml", ".yml")  # People write these while a run trains.
 
 
@@ -63,6 +65,7 @@ class Files:
             self._rules = pathspec.GitIgnoreSpec.from_lines(rules.read_text().splitlines() if rules.exists() else [])
         except ValueError as error:
             raise InvalidArgument(str(error), "use the syntax of .gitignore", rules.name) from error
+        self._visits = collections.Counter[str]()  # By the real path of each folder.
         parent, slash, name = package.rpartition("/")
         self._walk(parent + slash, [str(self.root / parent)], only=name)
 
@@ -180,6 +183,13 @@ class Files:
         """`above` has the real paths of this folder and its parents. pathlib is too slow for a data set of small
         files.
         """
+        self._visits[above[-1]] += 1
+        if self._visits[above[-1]] > _MAX_VISITS:
+            raise InvalidArgument(
+                f"links lead to this folder on more than {_MAX_VISITS} paths",
+                "remove the links, or list them in .pacelineignore",
+                above[-1],
+            )
         for entry in sorted(os.scandir(above[-1]), key=lambda entry: entry.name):
             if only not in ("", entry.name):
                 continue
