@@ -1,4 +1,4 @@
-paceline_module(images DEPS catalog LINK JPEG::JPEG PNG::PNG)
+paceline_module(images DEPS catalog os LINK JPEG::JPEG PNG::PNG)
 if(CMAKE_BUILD_TYPE STREQUAL Quick)
   target_compile_options(paceline_images PRIVATE -O1)  # The loops over pixels are slow without inlining.
 endif()

@@ -3,6 +3,7 @@
 #include <cstdio>
 #include <memory>
 #include <optional>
+#include <span>
 
 #include <jpeglib.h>
 #include <png.h>
@@ -10,6 +11,7 @@
 #include <jerror.h>
 
 #include "paceline/base/text.h"
+#include "paceline/trainers/images/exif.h"
 #include "paceline/trainers/images/image.h"
 
 namespace paceline::train {
@@ -28,21 +30,31 @@ Status check_pixels(const Shape& shape, std::int64_t max_pixels) {
               "scale it down, or remove the file");
 }
 
-// The memory stays untouched until a decoder writes it, so a truncated file costs little.
-std::unique_ptr<std::uint8_t[]> allocate_samples(const Shape& shape) {
-  return std::make_unique_for_overwrite<std::uint8_t[]>(static_cast<std::size_t>(shape.size()));
+std::int64_t row_bytes(const Shape& shape, bool is_16_bit) {
+  return shape.width * shape.channels * (is_16_bit ? 2 : 1);
 }
 
-// `samples` is [height, width, channels].
-Image from_interleaved(const std::uint8_t* samples, const Shape& shape) {
-  Image image{shape, std::vector<std::uint8_t>(static_cast<std::size_t>(shape.size()))};
-  std::uint8_t* out = image.pixels.data();
+// The memory stays untouched until a decoder writes it, so a truncated file costs little.
+std::unique_ptr<std::uint8_t[]> allocate_samples(const Shape& shape, bool is_16_bit) {
+  const auto bytes = static_cast<std::size_t>(shape.height * row_bytes(shape, is_16_bit));
+  return std::make_unique_for_overwrite<std::uint8_t[]>(bytes);
+}
+
+// `samples` is [height, width, channels]. A sample of 16 bits is big-endian.
+Image from_interleaved(const std::uint8_t* samples, const Shape& shape, bool is_16_bit) {
+  Image image{shape, std::vector<std::uint16_t>(static_cast<std::size_t>(shape.size())), is_16_bit};
+  std::uint16_t* out = image.pixels.data();
   const std::int64_t size = shape.size();
   for (std::int64_t channel = 0; channel < shape.channels; ++channel) {
-    for (std::int64_t i = channel; i < size; i += shape.channels) *out++ = samples[i];
+    for (std::int64_t i = channel; i < size; i += shape.channels) {
+      *out++ = static_cast<std::uint16_t>(is_16_bit ? samples[2 * i] * 256 + samples[2 * i + 1]
+                                                    : samples[i]);
+    }
   }
   return image;
 }
+
+std::uint32_t white_of(const Image& image) { return image.is_16_bit ? UINT16_MAX : UINT8_MAX; }
 
 // libjpeg and libpng need an error handler that does not return, so ours jumps back into run().
 class ErrorTrap {
@@ -67,18 +79,26 @@ class ErrorTrap {
 
 // ---- JPEG ----
 
+struct JpegContext {
+  ErrorTrap trap;
+  std::string_view exif;  // Points into the file's bytes.
+};
+
+JpegContext& context_of(void* client_data) { return *static_cast<JpegContext*>(client_data); }
+
 [[noreturn]] void on_jpeg_error(j_common_ptr jpeg) {
   char message[JMSG_LENGTH_MAX];
   jpeg->err->format_message(jpeg, message);
-  static_cast<ErrorTrap*>(jpeg->client_data)->raise(message);
+  context_of(jpeg->client_data).trap.raise(message);
 }
 
 // libjpeg only warns of truncated or corrupt data, and then invents the missing pixels.
 void on_jpeg_message(j_common_ptr jpeg, int level) {
   const bool is_warning = level < 0;
-  // These two are about header fields that do not affect the pixels. Some cameras cause them.
+  // Some cameras write odd header fields, or spare bytes before a marker. No pixel is missing then.
   const int code = jpeg->err->msg_code;
-  const bool is_harmless = code == JWRN_JFIF_MAJOR || code == JWRN_NOT_SEQUENTIAL;
+  const bool is_harmless =
+      code == JWRN_JFIF_MAJOR || code == JWRN_NOT_SEQUENTIAL || code == JWRN_EXTRANEOUS_DATA;
   if (is_warning && !is_harmless) on_jpeg_error(jpeg);
 }
 
@@ -86,8 +106,26 @@ void on_jpeg_message(j_common_ptr jpeg, int level) {
 void limit_jpeg_scans(j_common_ptr jpeg) {
   constexpr int kMaxScans = 100;  // Encoders write about 10.
   if (reinterpret_cast<j_decompress_ptr>(jpeg)->input_scan_number > kMaxScans) {
-    static_cast<ErrorTrap*>(jpeg->client_data)->raise("it has too many scans");
+    context_of(jpeg->client_data).trap.raise("it has too many scans");
   }
+}
+
+// Reads an APP1 segment. jpeg_save_markers() takes quadratic time in the number of segments.
+boolean find_jpeg_exif(j_decompress_ptr jpeg) {
+  constexpr std::string_view kExifMark("Exif\0\0", 6);
+  JpegContext& context = context_of(jpeg->client_data);
+  jpeg_source_mgr& source = *jpeg->src;  // Its buffer has the rest of the file.
+  const JOCTET* const bytes = source.next_input_byte;
+  // The length counts its own two bytes.
+  const std::size_t length =
+      source.bytes_in_buffer < 2 ? 2 : std::max(bytes[0] * 256U + bytes[1], 2U);
+  if (length > source.bytes_in_buffer) context.trap.raise("the file is truncated");
+  const std::string_view segment(reinterpret_cast<const char*>(bytes) + 2, length - 2);
+  if (context.exif.empty() && segment.starts_with(kExifMark))
+    context.exif = segment.substr(kExifMark.size());
+  source.next_input_byte += length;
+  source.bytes_in_buffer -= length;
+  return TRUE;
 }
 
 // JPEG files store CMYK inverted, as Photoshop does: 255 means no ink.
@@ -95,7 +133,7 @@ Image rgb_of_cmyk(Image image) {
   const auto area = static_cast<std::size_t>(image.shape.height * image.shape.width);
   for (std::size_t i = 0; i < 3 * area; ++i) {
     const int key = image.pixels[3 * area + i % area];
-    image.pixels[i] = static_cast<std::uint8_t>((image.pixels[i] * key + 127) / 255);
+    image.pixels[i] = static_cast<std::uint16_t>((image.pixels[i] * key + 127) / 255);
   }
   image.shape.channels = 3;
   image.pixels.resize(3 * area);
@@ -103,10 +141,11 @@ Image rgb_of_cmyk(Image image) {
 }
 
 Result<Image> decode_jpeg(std::string_view bytes, std::int64_t max_pixels) {
-  ErrorTrap trap;
+  JpegContext context;
+  ErrorTrap& trap = context.trap;
   jpeg_error_mgr errors = {};
   jpeg_progress_mgr progress = {.progress_monitor = limit_jpeg_scans};
-  jpeg_decompress_struct jpeg = {.err = jpeg_std_error(&errors), .client_data = &trap};
+  jpeg_decompress_struct jpeg = {.err = jpeg_std_error(&errors), .client_data = &context};
   errors.error_exit = on_jpeg_error;
   errors.emit_message = on_jpeg_message;
   const std::unique_ptr<jpeg_decompress_struct, void (*)(j_decompress_ptr)> cleanup(
@@ -116,6 +155,7 @@ Result<Image> decode_jpeg(std::string_view bytes, std::int64_t max_pixels) {
     jpeg_create_decompress(&jpeg);
     jpeg.progress = &progress;
     jpeg_mem_src(&jpeg, reinterpret_cast<const unsigned char*>(bytes.data()), bytes.size());
+    jpeg_set_marker_processor(&jpeg, JPEG_APP0 + 1, find_jpeg_exif);
     jpeg_read_header(&jpeg, TRUE);
     jpeg_calc_output_dimensions(&jpeg);
   });
@@ -124,7 +164,7 @@ Result<Image> decode_jpeg(std::string_view bytes, std::int64_t max_pixels) {
   const Shape shape{jpeg.output_components, jpeg.output_height, jpeg.output_width};
   if (auto checked = check_pixels(shape, max_pixels); !checked) return fail(checked.error());
 
-  const auto samples = allocate_samples(shape);
+  const auto samples = allocate_samples(shape, false);
   const bool has_pixels = trap.run([&] {
     jpeg_start_decompress(&jpeg);
     while (jpeg.output_scanline < jpeg.output_height) {
@@ -134,9 +174,9 @@ Result<Image> decode_jpeg(std::string_view bytes, std::int64_t max_pixels) {
     jpeg_finish_decompress(&jpeg);
   });
   if (!has_pixels) return damaged_image("JPEG", trap.message());
-  Image image = from_interleaved(samples.get(), shape);
-  if (shape.channels == 4) return rgb_of_cmyk(std::move(image));
-  return image;
+  Image image = from_interleaved(samples.get(), shape, false);
+  if (shape.channels == 4) image = rgb_of_cmyk(std::move(image));
+  return apply_exif_orientation(std::move(image), context.exif);
 }
 
 // ---- PNG ----
@@ -160,8 +200,35 @@ struct PngReader {
   ~PngReader() { png_destroy_read_struct(&png, &info, nullptr); }
 };
 
-// libpng's simplified API would apply gamma and blend transparent pixels, so this uses the full
-// one.
+// Removes the last channel, which is the opacity. A white drawing would vanish on white, so it gets
+// a black background.
+Image blend_with_background(Image image) {
+  const std::uint32_t white = white_of(image);
+  const auto area = static_cast<std::size_t>(image.shape.height * image.shape.width);
+  const std::size_t colours = image.pixels.size() - area;
+  const std::span<const std::uint16_t> alpha = std::span(image.pixels).last(area);
+  bool is_white_drawing = std::ranges::max(alpha) > 0;
+  for (std::size_t i = 0; is_white_drawing && i < colours; ++i)
+    is_white_drawing = alpha[i % area] == 0 || image.pixels[i] == white;
+  const std::uint32_t background = is_white_drawing ? 0 : white;
+  for (std::size_t i = 0; i < colours; ++i) {
+    const std::uint32_t opacity = alpha[i % area];
+    const std::uint32_t sum = image.pixels[i] * opacity + background * (white - opacity);
+    image.pixels[i] = static_cast<std::uint16_t>((sum + white / 2) / white);
+  }
+  --image.shape.channels;
+  image.pixels.resize(colours);
+  return image;
+}
+
+std::string_view png_exif(const PngReader& reader) {
+  png_uint_32 size = 0;
+  png_bytep bytes = nullptr;
+  png_get_eXIf_1(reader.png, reader.info, &size, &bytes);
+  return {reinterpret_cast<const char*>(bytes), size};
+}
+
+// libpng's simplified API would apply gamma, so this uses the full one.
 Result<Image> decode_png(std::string_view bytes, std::int64_t max_pixels) {
   ErrorTrap trap;
   PngReader reader;
@@ -174,10 +241,10 @@ Result<Image> decode_png(std::string_view bytes, std::int64_t max_pixels) {
     if (info == nullptr) trap.raise("libpng does not start");
     png_set_read_fn(png, &bytes, read_png_bytes);
     png_set_keep_unknown_chunks(png, PNG_HANDLE_CHUNK_NEVER, nullptr, -1);  // Skips all metadata.
+    png_set_keep_unknown_chunks(png, PNG_HANDLE_CHUNK_AS_DEFAULT,
+                                reinterpret_cast<png_const_bytep>("eXIf"), 1);
     png_read_info(png, info);
     png_set_expand(png);
-    png_set_strip_16(png);
-    png_set_strip_alpha(png);
     passes = png_set_interlace_handling(png);
     png_read_update_info(png, info);
   });
@@ -186,17 +253,20 @@ Result<Image> decode_png(std::string_view bytes, std::int64_t max_pixels) {
                     png_get_image_width(png, info)};
   if (auto checked = check_pixels(shape, max_pixels); !checked) return fail(checked.error());
 
-  const auto samples = allocate_samples(shape);
+  const bool is_16_bit = png_get_bit_depth(png, info) == 16;
+  const auto samples = allocate_samples(shape, is_16_bit);
   const bool has_pixels = trap.run([&] {
     for (int pass = 0; pass < passes; ++pass) {
       for (std::int64_t y = 0; y < shape.height; ++y) {
-        png_read_row(png, samples.get() + y * shape.width * shape.channels, nullptr);
+        png_read_row(png, samples.get() + y * row_bytes(shape, is_16_bit), nullptr);
       }
     }
-    png_read_end(png, nullptr);
+    png_read_end(png, info);  // The EXIF data may follow the pixels.
   });
   if (!has_pixels) return damaged_image("PNG", trap.message());
-  return from_interleaved(samples.get(), shape);
+  Image image = from_interleaved(samples.get(), shape, is_16_bit);
+  if (shape.channels % 2 == 0) image = blend_with_background(std::move(image));
+  return apply_exif_orientation(std::move(image), png_exif(reader));
 }
 
 // ---- PGM and PPM ----
@@ -228,18 +298,17 @@ Result<Image> decode_pnm(std::string_view bytes, std::int64_t max_pixels) {
   }
   const Shape shape{is_grey ? 1 : 3, *height, *width};
   if (auto checked = check_pixels(shape, max_pixels); !checked) return fail(checked.error());
-  const auto count = static_cast<std::size_t>(shape.size());
-  const std::size_t sample_bytes = *white > UINT8_MAX ? 2 : 1;
-  if (bytes.size() < count * sample_bytes) return damaged_image(format, "the file is truncated");
+  const bool is_16_bit = *white > UINT8_MAX;
+  if (std::ssize(bytes) < shape.height * row_bytes(shape, is_16_bit))
+    return damaged_image(format, "the file is truncated");
 
-  const auto samples = allocate_samples(shape);
-  const auto* in = reinterpret_cast<const std::uint8_t*>(bytes.data());
-  for (std::size_t i = 0; i < count; ++i) {
-    const std::int64_t value = sample_bytes == 1 ? in[i] : in[2 * i] * 256 + in[2 * i + 1];
+  Image image =
+      from_interleaved(reinterpret_cast<const std::uint8_t*>(bytes.data()), shape, is_16_bit);
+  for (std::uint16_t& value : image.pixels) {
     if (value > *white) return damaged_image(format, "a pixel exceeds the header's maximum");
-    samples[i] = static_cast<std::uint8_t>((value * 255 + *white / 2) / *white);
+    value = static_cast<std::uint16_t>((value * white_of(image) + *white / 2) / *white);
   }
-  return from_interleaved(samples.get(), shape);
+  return image;
 }
 
 }  // namespace

@@ -47,14 +47,14 @@ std::vector<Filter> filters_of(std::int64_t source_size, std::int64_t target_siz
 }
 
 // `first` points to the filter's first pixel, and `stride` is the distance to the next one.
-std::uint8_t filtered(const Filter& filter, const std::uint8_t* first, std::int64_t stride) {
+std::uint16_t filtered(const Filter& filter, const std::uint16_t* first, std::int64_t stride) {
   std::int64_t sum = filter.total / 2;
   std::int64_t at = 0;
   for (const std::int64_t weight : filter.weights) {
     sum += weight * first[at];
     at += stride;
   }
-  return static_cast<std::uint8_t>(sum / filter.total);
+  return static_cast<std::uint16_t>(sum / filter.total);
 }
 
 Image resized(const Image& image, std::int64_t height, std::int64_t width) {
@@ -67,19 +67,19 @@ Image resized(const Image& image, std::int64_t height, std::int64_t width) {
   const std::int64_t top = rows.front().first;
   const std::int64_t bottom = rows.back().first + std::ssize(rows.back().weights);
 
-  Image result{{from.channels, height, width}, {}};
+  Image result{{from.channels, height, width}, {}, image.is_16_bit};
   result.pixels.reserve(static_cast<std::size_t>(result.shape.size()));
-  std::vector<std::uint8_t> narrowed;  // [bottom - top, width]
+  std::vector<std::uint16_t> narrowed;  // [bottom - top, width]
   for (std::int64_t channel = 0; channel < from.channels; ++channel) {
     narrowed.clear();
     for (std::int64_t y = top; y < bottom; ++y) {
-      const std::uint8_t* line = image.pixels.data() + (channel * from.height + y) * from.width;
+      const std::uint16_t* line = image.pixels.data() + (channel * from.height + y) * from.width;
       for (const Filter& column : columns) {
         narrowed.push_back(filtered(column, line + column.first, 1));
       }
     }
     for (const Filter& row : rows) {
-      const std::uint8_t* line = narrowed.data() + (row.first - top) * width;
+      const std::uint16_t* line = narrowed.data() + (row.first - top) * width;
       for (std::int64_t x = 0; x < width; ++x) {
         result.pixels.push_back(filtered(row, line + x, width));
       }
@@ -90,18 +90,20 @@ Image resized(const Image& image, std::int64_t height, std::int64_t width) {
 
 // The weights are the luma of ITU-R BT.601, times 65536.
 Image grey_of_rgb(const Image& image) {
-  const std::vector<std::uint8_t>& rgb = image.pixels;
+  const std::vector<std::uint16_t>& rgb = image.pixels;
   const std::size_t area = rgb.size() / 3;
-  Image grey{{1, image.shape.height, image.shape.width}, std::vector<std::uint8_t>(area)};
+  Image grey{{1, image.shape.height, image.shape.width},
+             std::vector<std::uint16_t>(area),
+             image.is_16_bit};
   for (std::size_t i = 0; i < area; ++i) {
-    const int luma = 19595 * rgb[i] + 38470 * rgb[area + i] + 7471 * rgb[2 * area + i];
-    grey.pixels[i] = static_cast<std::uint8_t>((luma + 32768) / 65536);
+    const std::uint32_t luma = 19595U * rgb[i] + 38470U * rgb[area + i] + 7471U * rgb[2 * area + i];
+    grey.pixels[i] = static_cast<std::uint16_t>((luma + 32768) / 65536);
   }
   return grey;
 }
 
 Image rgb_of_grey(const Image& grey) {
-  Image image{{3, grey.shape.height, grey.shape.width}, {}};
+  Image image{{3, grey.shape.height, grey.shape.width}, {}, grey.is_16_bit};
   for (int channel = 0; channel < 3; ++channel) {
     image.pixels.insert(image.pixels.end(), grey.pixels.begin(), grey.pixels.end());
   }

@@ -53,9 +53,9 @@ Result<std::string> stamp_of_input(const fs::path& path) {
     return fail(Code::NotFound, "the data is read twice, so it cannot be a pipe or a device",
                 "save the data in a file", path.string());
   }
-  return list_images(fs::weakly_canonical(path, error).string()).map([](const ImageListing& all) {
+  return list_images(fs::weakly_canonical(path, error).string()).map([](const auto& images) {
     Sha256 hash;
-    for (const std::string& image : all.paths) hash.update(cat(image, '\0', os::stamp_of(image)));
+    for (const std::string& image : images) hash.update(cat(image, '\0', os::stamp_of(image)));
     return hash.hex();
   });
 }

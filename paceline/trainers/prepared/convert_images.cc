@@ -226,7 +226,7 @@ Result<Manifest> write_images(const Conversion& conversion, std::span<LabeledIma
                              static_cast<double>(i) / static_cast<double>(images->size()));
       const Split split = input.splitter.next();
       if (!targets[i]) continue;
-      if (const Status read = images->read(i, inputs.shape, pixels); !read) {
+      if (const Status read = images->read(i, inputs, pixels); !read) {
         corrupt.push_back(read.error());
         continue;
       }
@@ -264,11 +264,15 @@ Result<Manifest> convert_images(const Conversion& conversion) {
       (first.has_files() ? label_by_folders : label_by_arrays)(conversion, sets, manifest);
   if (!labeled) return fail(labeled.error());
   if (!conversion.schema) {
-    const auto proposed = first.propose(conversion.data.image_size);
+    const auto proposed = first.propose(conversion.data.image_size, [&](double share) {
+      conversion.on_progress("measuring the range of the 16-bit images", share);
+    });
     if (!proposed) return fail(proposed.error());
     manifest.schema.image = *proposed;
     manifest.notes.push_back(
         {"pixels", cat(to_string(proposed->shape), " (--set data.image_size=N changes the size)")});
+    if (proposed->white_level > 0)
+      manifest.notes.push_back({"pixels", cat("16-bit values from 0 to ", proposed->white_level)});
   }
   return write_images(conversion, sets, std::move(manifest));
 }

@@ -1,6 +1,7 @@
 #include "paceline/trainers/prepared/image_source.h"
 
 #include <algorithm>
+#include <bit>
 #include <cmath>
 #include <filesystem>
 #include <utility>
@@ -11,6 +12,33 @@
 namespace paceline::train {
 namespace {
 
+// A 16-bit file does not say how many of its bits the camera has used. So an image may be on quite
+// another scale than the training images, and the model's output would mean nothing.
+Status check_brightness(const Image& image, const ImageInputs& inputs, const std::string& path) {
+  constexpr std::int64_t kMaxRatio = 16;
+  if (!image.is_16_bit) return {};
+  const std::int64_t max = std::ranges::max(image.pixels);
+  if (inputs.is_uint8 && max > 0 && max * kMaxRatio < UINT16_MAX) {
+    return fail(Code::Corruption,
+                cat("this 16-bit image has no value above ", max,
+                    ", so it would be black among 8-bit images"),
+                "convert it to 8 bits, or train on 16-bit images", path);
+  }
+  if (!inputs.is_uint8 && max > kMaxRatio * inputs.white_level) {
+    return fail(Code::Corruption,
+                cat("this 16-bit image has values up to ", max, ", but the training images end at ",
+                    inputs.white_level),
+                "scale its values down, or train on such images", path);
+  }
+  return {};
+}
+
+// Converts a pixel to the unit of the inputs.
+float pixel_value(std::uint16_t pixel, bool is_16_bit, const ImageInputs& inputs) {
+  if (inputs.is_uint8) return static_cast<float>(is_16_bit ? (pixel + 128) / 257 : pixel);
+  return is_16_bit ? pixel : static_cast<float>(pixel * inputs.white_level) / UINT8_MAX;
+}
+
 class ImageFiles final : public ImageSource {
  public:
   explicit ImageFiles(std::vector<std::string> paths) : paths_(std::move(paths)) {}
@@ -20,15 +48,18 @@ class ImageFiles final : public ImageSource {
   bool has_files() const override { return true; }
 
   // The built-in models are made for small images, and their cost grows with the pixels.
-  Result<ImageInputs> propose(std::int64_t side) const override {
+  Result<ImageInputs> propose(std::int64_t side,
+                              const std::function<void(double)>& on_progress) const override {
     constexpr std::size_t kSampled = 64;
     constexpr std::int64_t kMaxOwnSide = 64;
     constexpr std::int64_t kUsualSide = 32;
     std::optional<Shape> shape;
     bool is_uniform = true;
+    bool has_16_bits = false;
     for (std::size_t i = 0; i < size(); i += std::max<std::size_t>(size() / kSampled, 1)) {
       const auto image = read_image(paths_[i]);
       if (!image) continue;
+      has_16_bits = has_16_bits || image->is_16_bit;
       if (!shape) shape = image->shape;
       shape->channels = std::max(shape->channels, image->shape.channels);
       is_uniform =
@@ -37,22 +68,43 @@ class ImageFiles final : public ImageSource {
     if (!shape) return fail(read_image(paths_.front()).error());
     if (side == 0 && (!is_uniform || std::max(shape->height, shape->width) > kMaxOwnSide))
       side = kUsualSide;
-    return ImageInputs{side == 0 ? *shape : Shape{shape->channels, side, side}};
+    return ImageInputs{.shape = side == 0 ? *shape : Shape{shape->channels, side, side},
+                       .is_uint8 = !has_16_bits,
+                       .white_level = has_16_bits ? find_white_level(on_progress) : 0};
   }
 
   Status check(const ImageInputs& inputs) const override {
-    if (inputs.is_uint8 && (inputs.shape.channels == 1 || inputs.shape.channels == 3)) return {};
+    const bool has_known_unit = inputs.is_uint8 || inputs.white_level > 0;
+    if (has_known_unit && (inputs.shape.channels == 1 || inputs.shape.channels == 3)) return {};
     return fail(Code::Corruption, "the model was trained on an array that is not uint8 grey or RGB",
                 "give a .npy array of the same kind", paths_.front());
   }
 
-  Status read(std::uint64_t image, const Shape& shape, std::span<float> pixels) const override {
-    return read_image(paths_[image]).map([&](const Image& decoded) {
-      std::ranges::copy(fitted(decoded, shape).pixels, pixels.begin());
-    });
+  Status read(std::uint64_t image, const ImageInputs& inputs,
+              std::span<float> pixels) const override {
+    const auto decoded = read_image(paths_[image]);
+    if (!decoded) return fail(decoded.error());
+    if (auto ok = check_brightness(*decoded, inputs, paths_[image]); !ok) return ok;
+    const auto convert = [&](std::uint16_t x) {
+      return pixel_value(x, decoded->is_16_bit, inputs);
+    };
+    std::ranges::transform(fitted(*decoded, inputs.shape).pixels, pixels.begin(), convert);
+    return {};
   }
 
  private:
+  // Returns the largest value of the smallest depth, from 8 bits on, that holds all 16-bit images.
+  std::int64_t find_white_level(const std::function<void(double)>& on_progress) const {
+    std::uint32_t level = UINT8_MAX;
+    for (std::size_t i = 0; i < size() && level < UINT16_MAX; ++i) {
+      on_progress(static_cast<double>(i) / static_cast<double>(size()));
+      const auto image = read_image(paths_[i]);
+      if (image && image->is_16_bit)
+        level = std::max(level, std::bit_ceil(std::ranges::max(image->pixels) + 1U) - 1);
+    }
+    return level;
+  }
+
   std::vector<std::string> paths_;
 };
 
@@ -71,7 +123,8 @@ class ImageArray final : public ImageSource {
   }
   bool has_files() const override { return false; }
 
-  Result<ImageInputs> propose(std::int64_t side) const override {
+  Result<ImageInputs> propose(std::int64_t side,
+                              const std::function<void(double)>&) const override {
     return ImageInputs{side == 0 ? shape_ : Shape{shape_.channels, side, side}, is_uint8()};
   }
 
@@ -86,13 +139,14 @@ class ImageArray final : public ImageSource {
                 "convert the array. Paceline resizes only uint8 images", array_.name());
   }
 
-  Status read(std::uint64_t image, const Shape& shape, std::span<float> pixels) const override {
-    if (shape == shape_) return read_unchanged(image, pixels);
+  Status read(std::uint64_t image, const ImageInputs& inputs,
+              std::span<float> pixels) const override {
+    if (inputs.shape == shape_) return read_unchanged(image, pixels);
     std::vector<float> own(array_.columns());
     if (auto ok = read_unchanged(image, own); !ok) return ok;
     Image whole{shape_};
-    for (const float pixel : own) whole.pixels.push_back(static_cast<std::uint8_t>(pixel));
-    std::ranges::copy(fitted(whole, shape).pixels, pixels.begin());
+    for (const float pixel : own) whole.pixels.push_back(static_cast<std::uint16_t>(pixel));
+    std::ranges::copy(fitted(whole, inputs.shape).pixels, pixels.begin());
     return {};
   }
 
@@ -149,7 +203,7 @@ Result<std::unique_ptr<ImageSource>> open_images(const std::string& path) {
   }
   auto listing = list_images(path);
   if (!listing) return fail(listing.error());
-  if (!listing->paths.empty()) return std::make_unique<ImageFiles>(std::move(listing->paths));
+  if (!listing->empty()) return std::make_unique<ImageFiles>(std::move(*listing));
   return fail(Code::NotFound, "this folder has no images",
               "give a folder with JPEG or PNG files, or the path of a table", path);
 }

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <span>
@@ -23,13 +24,16 @@ class ImageSource {
   virtual std::string name(std::uint64_t image) const = 0;
   virtual bool has_files() const = 0;
   // Returns inputs that suit these images, without a mean and a scale. `side` is the wanted height
-  // and width, or 0 for the images' own size.
-  virtual Result<ImageInputs> propose(std::int64_t side) const = 0;
+  // and width, or 0 for the images' own size. If this must read all images, `on_progress` gets the
+  // share that it has read.
+  virtual Result<ImageInputs> propose(std::int64_t side,
+                                      const std::function<void(double)>& on_progress) const = 0;
   // Checks that read() can serve these inputs.
   virtual Status check(const ImageInputs& inputs) const = 0;
   // Writes the pixels [channels, height, width], not yet standardized. An error concerns only this
   // image.
-  virtual Status read(std::uint64_t image, const Shape& shape, std::span<float> pixels) const = 0;
+  virtual Status read(std::uint64_t image, const ImageInputs& inputs,
+                      std::span<float> pixels) const = 0;
 };
 
 Result<std::unique_ptr<ImageSource>> open_images(const std::string& path);

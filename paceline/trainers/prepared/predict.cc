@@ -129,7 +129,7 @@ Status predict_images(const ImageInputs& inputs, const std::string& path, Batche
   std::vector<float> pixels(batcher.width());
   std::uint64_t corrupt = 0;
   for (std::uint64_t i = 0; i < images.size(); ++i) {
-    if (const Status read = images.read(i, inputs.shape, pixels); !read) {
+    if (const Status read = images.read(i, inputs, pixels); !read) {
       // A gap would shift the predictions of an array, whose images have no names.
       if (!images.has_files() || images.size() == 1) return read;
       warn(to_string(read.error()));

@@ -8,8 +8,10 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 #include <nlohmann/json.hpp>
+#include <sys/stat.h>
 #include <unistd.h>
 
+#include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/prepared/conversion.h"
@@ -322,6 +324,53 @@ TEST_F(Prepare, AFolderOfImagesEqualsItsArrayAndNamesACorruptImage) {
             samples(folder, folder.manifest.partitions[0]));
 }
 
+TEST_F(Prepare, AllImagesOfASetShareTheRangeOfIts16BitImages) {
+  const auto deep_image = [](int value) {
+    return cat("P5 1 1 65535\n", static_cast<char>(value / 256), static_cast<char>(value % 256));
+  };
+  // The sample of images that decides the shape misses the brightest one.
+  for (int i = 0; i < 200; ++i)
+    write(cat("p/", i / 100, "/", 100 + i, ".pgm"), deep_image(i == 1 ? 1000 : i));
+  write("v/0/1.pgm", deep_image(3));
+  write("v/0/2.pgm", grey_image(85));
+  write("v/1/bright.pgm", deep_image(60000));
+  spec_.data = {.name = "images", .path = top_ / "p", .validation_path = top_ / "v"};
+  const PreparedData data = prepared().value();
+  const ImageInputs& inputs = *data.manifest.schema.image;
+  EXPECT_EQ(inputs.white_level, 1023);
+  const auto rows = samples(data, data.manifest.validation);
+  EXPECT_NEAR(rows.at(0)[0] * inputs.scale[0] + inputs.mean[0], 3, 1e-3);
+  EXPECT_NEAR(rows.at(1)[0] * inputs.scale[0] + inputs.mean[0], 341, 1e-3);
+  EXPECT_THAT(note(data, top_ / "v/1/bright.pgm"), HasSubstr("values up to 60000"));
+
+  for (const char* name : {"q/0/1.pgm", "q/1/1.pgm"}) write(name, grey_image(1));
+  spec_.data.path = top_ / "q";
+  const PreparedData shallow = prepared().value();
+  EXPECT_THAT(note(shallow, top_ / "v/0/1.pgm"), HasSubstr("would be black"));
+  EXPECT_EQ(samples(shallow, shallow.manifest.validation).at(1)[0], 233 - 1);
+}
+
+TEST_F(Prepare, WritesThroughNoLinkInTheFolderOfRuns) {
+  const fs::path own = write("own/incomplete/thesis", "text");
+  const fs::path cache = top_ / "runs/prepared";
+  const std::string text = table("x,y", 30, [](int i) { return cat(i % 4, ",", i % 2); });
+  fs::create_directory(top_ / "runs");
+  fs::create_symlink(top_ / "own", cache);
+  EXPECT_THAT(error(text), HasSubstr("prepared: this is a link"));
+  fs::remove(cache);
+  fs::create_directory(cache);
+  fs::create_symlink(top_ / "own/new", cache / ".lock");
+  EXPECT_THAT(error(text), HasSubstr(".lock: this is a link"));
+  fs::remove(cache / ".lock");
+  ASSERT_EQ(mkfifo((cache / ".lock").c_str(), 0600), 0);
+  EXPECT_THAT(error(text), HasSubstr(".lock: the lock file cannot be opened"));
+  fs::remove(cache / ".lock");
+  fs::create_symlink(top_ / "own", cache / ".paceline-incomplete");
+  EXPECT_EQ(error(text), "");
+  EXPECT_THAT(store::list_folder(top_ / "own").value(), ElementsAre(own.parent_path()));
+  EXPECT_TRUE(fs::exists(own));
+}
+
 TEST_F(Prepare, TheFoldersTrainAndTestAreNoClasses) {
   for (const char* name : {"Training/a", "Training/b", "seg_test/a"})
     write(cat("p/", name, "/1.pgm"), grey_image(1));
@@ -453,6 +502,40 @@ TEST_F(Partition, AHostReadsOnlyWhatItHoldsAndNamesEachFault) {
   remove_part(out_, manifest.partitions[2]);
   EXPECT_TRUE(is_prepared(out_));
   EXPECT_THAT(refusal(), HasSubstr("a manifest, but no partition"));
+}
+
+TEST_F(Partition, AHostileFolderNeitherOverwritesAFileNorBlocks) {
+  const Manifest manifest = split({{write_rows("a.csv", 0, 100)}, 2}).value();
+  const fs::path own = write("thesis", "text");
+  const auto removed = [&](const char* name) {
+    fs::remove(out_ / name);
+    return out_ / name;
+  };
+  fs::create_symlink(own, removed(".partition-0-inputs.npy.verified"));
+  ASSERT_EQ(mkfifo(removed(".partition-0-targets.npy.verified").c_str(), 0600), 0);
+  fs::resize_file(out_ / ".partition-1-inputs.npy.verified", std::uint64_t{100} << 30U);
+  for (const Part& part : manifest.partitions) EXPECT_TRUE(verify_part(out_, part));
+  EXPECT_EQ(refusal(), "");
+  fs::create_symlink(own, out_ / "new-inputs.npy");
+  EXPECT_FALSE(PartWriter(out_, "new", manifest.schema).finish());
+  EXPECT_EQ(store::read_file(own), "text");
+
+  ASSERT_EQ(mkfifo(removed("partition-1-inputs.npy").c_str(), 0600), 0);
+  EXPECT_THAT(refusal(), HasSubstr("partition-1-inputs.npy: this is a pipe"));
+  fs::resize_file(manifest_file(out_), std::uint64_t{100} << 30U);
+  EXPECT_THAT(refusal(), HasSubstr("manifest.json: the file is larger than"));
+  ASSERT_EQ(mkfifo(removed("manifest.json").c_str(), 0600), 0);
+  EXPECT_THAT(refusal(), HasSubstr("manifest.json: this is a pipe"));
+}
+
+TEST_F(Partition, AChecksumDoesNotVouchForAnInfiniteValue) {
+  Part part = split({{write_rows("a.csv", 0, 100)}, 1}).value().partitions[0];
+  std::string bytes = store::read_file(out_ / part.inputs_file()).value();
+  bytes.replace(bytes.size() - 4, 4, "\0\0\x80\x7f", 4);
+  write("parts/" + part.inputs_file(), bytes);
+  part.inputs_sha256 = sha256_hex(bytes);
+  EXPECT_THAT(verify_part(out_, part).error().what, HasSubstr("not finite"));
+  EXPECT_FALSE(verify_part(out_, part));
 }
 
 TEST(Splitter, TakesOneValidationSampleFromEachStretch) {

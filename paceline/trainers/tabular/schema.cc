@@ -54,7 +54,8 @@ Json image_json(const ImageInputs& image) {
           {"width", image.shape.width},
           {"is_uint8", image.is_uint8},
           {"mean", image.mean},
-          {"scale", image.scale}};
+          {"scale", image.scale},
+          {"white_level", image.white_level}};
 }
 
 ImageInputs image_of(const Json& json) {
@@ -62,7 +63,8 @@ ImageInputs image_of(const Json& json) {
   return {.shape = {side("channels"), side("height"), side("width")},
           .is_uint8 = json.at("is_uint8"),
           .mean = json.at("mean"),
-          .scale = json.at("scale")};
+          .scale = json.at("scale"),
+          .white_level = json.contains("white_level") ? side("white_level") : 0};
 }
 
 Json format_json(const CsvFormat& format) {
@@ -84,6 +86,7 @@ CsvFormat format_of(const Json& json) {
 bool is_usable(const ImageInputs& image) {
   constexpr std::int64_t kMaxValues = 1 << 24;
   const auto channels = static_cast<std::size_t>(image.shape.channels);
+  if (image.is_uint8 && image.white_level != 0) return false;
   return image.shape.size() > 0 && image.shape.size() <= kMaxValues &&
          image.mean.size() == channels && image.scale.size() == channels &&
          std::ranges::all_of(image.scale, [](double scale) { return scale > 0; });

@@ -45,9 +45,12 @@ struct Column {
 // The model gets (pixel - mean) / scale of each channel.
 struct ImageInputs {
   Shape shape;
-  bool is_uint8 = true;  // Pixels run from 0 to 255. Otherwise they have the unit of their array.
+  bool is_uint8 = true;  // Pixels run from 0 to 255. Otherwise they have the unit of their source.
   std::vector<double> mean = {};   // [channels]
   std::vector<double> scale = {};  // [channels]
+  // The value of white if the training files had 16-bit images, such as 4095, and otherwise 0.
+  // A 16-bit image keeps its values, and an 8-bit image is scaled to this range.
+  std::int64_t white_level = 0;
   bool operator==(const ImageInputs&) const = default;
 };
 

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <string_view>
 
 #include "paceline/base/check.h"
@@ -18,6 +19,8 @@ inline void fuzz_image(std::string_view bytes) {
     const Image result = fitted(*image, shape);
     PACELINE_CHECK(result.shape == shape && std::ssize(result.pixels) == shape.size(),
                    "the result has the requested shape");
+    PACELINE_CHECK(result.is_16_bit || std::ranges::max(result.pixels) <= 255,
+                   "no pixel exceeds white");
   }
 }
 
