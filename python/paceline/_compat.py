@@ -98,6 +98,11 @@ def skips_overflow_itself(optimizer: object) -> bool:
     return getattr(optimizer, "_step_supports_amp_scaling", False)
 
 
+def decorated_cell(function: Callable[..., object]) -> types.CellType | None:
+    """Returns the closure cell in which PyTorch's `_no_grad` keeps the function that it decorates."""
+    return dict(zip(function.__code__.co_freevars, function.__closure__ or ())).get("func")
+
+
 def count_writes(tensors: Iterable[torch.Tensor]) -> int:
     """Returns how often the tensors were changed in place. Writes through `.data` do not count."""
     return sum([tensor._version for tensor in tensors])
@@ -321,6 +326,15 @@ def plain_name(name: str) -> str:
 def inner_schedulers(scheduler: object) -> list[torch.optim.lr_scheduler.LRScheduler]:
     """Returns the schedulers inside a SequentialLR or a ChainedScheduler, at any depth."""
     return [nested for inner in getattr(scheduler, "_schedulers", []) for nested in (inner, *inner_schedulers(inner))]
+
+
+def chained_schedulers(scheduler: torch.optim.lr_scheduler.ChainedScheduler) -> list[object]:
+    return list(scheduler._schedulers)
+
+
+def last_in_sequence(scheduler: torch.optim.lr_scheduler.SequentialLR) -> tuple[int, object]:
+    """Returns the step at which the last scheduler begins, and that scheduler."""
+    return int(max(scheduler._milestones, default=0)), scheduler._schedulers[-1]
 
 
 def refresh_last_rates(scheduler: Any) -> None:

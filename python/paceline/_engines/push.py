@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 from collections.abc import Callable, Iterable, Sequence
@@ -45,16 +46,25 @@ class Push:
         self._buffers: list[torch.Tensor] = []  # The servers' values.
         # Whether the script's own norm has matched the Euclidean norm, by which the servers clip.
         self._is_euclidean = False
+        self._is_clipping = False  # Whether a clipping function is running.
         self.max_norm = self.max_value = 0.0
 
     def take_over_clipping(self) -> None:
         """Patches PyTorch's clipping functions, which all frameworks use, so that the servers clip in place of the
-        script.
+        script. The script may have imported them by name long ago.
         """
-        _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_norm_", self._clip_norm)
-        _patches.CLIPPING.wrap(torch.nn.utils, "clip_grad_value_", self._clip_value)
-        if hasattr(torch.nn.utils, "clip_grads_with_norm_"):  # since PyTorch 2.6
-            _patches.CLIPPING.wrap(torch.nn.utils, "clip_grads_with_norm_", self._clip_with_norm)
+        wrappers: dict[str, Callable[..., object]] = {
+            "clip_grad_norm_": self._clip_norm,
+            "clip_grad_value_": self._clip_value,
+            "clip_grads_with_norm_": self._clip_with_norm,  # since PyTorch 2.6
+        }
+        for name, wrapper in wrappers.items():
+            if not hasattr(torch.nn.utils, name):
+                continue
+            if cell := _compat.decorated_cell(getattr(torch.nn.utils, name)):
+                _patches.CLIPPING.wrap_inside(name, cell, functools.partial(self._clip, wrapper))
+            else:  # Another package has replaced the function.
+                _patches.CLIPPING.wrap(torch.nn.utils, name, functools.partial(self._clip, wrapper))
 
     def note_buffers(self) -> None:
         """The model has just got the servers' values."""
@@ -103,9 +113,8 @@ class Push:
             is_script_edit = math.isfinite(sum(sums)) and not self._replica.scales_loss  # A GradScaler only unscales.
             if is_script_edit:
                 self._overlaps = False
-                self._report(
-                    "changed_gradients", f"{_CHANGED}. To clip, call torch.nn.utils.clip_grad_norm_ by that full name"
-                )
+                fix = "To clip, call torch.nn.utils.clip_grad_norm_ once, with all parameters and the 2-norm"
+                self._report("changed_gradients", f"{_CHANGED}. {fix}")
         factor = unscaling * weight
         if factor != 1:  # The early buckets lack the factor.
             self._withdraw()
@@ -157,6 +166,18 @@ class Push:
                 self._worker.announce(offsets[0])
 
         self._model.copier.start(job, tensors)
+
+    def _clip(
+        self, wrapper: Callable[..., object], original: Callable[..., object], /, *args: object, **kwargs: object
+    ) -> object:
+        """PyTorch's `clip_grad_norm_` calls `clip_grads_with_norm_`. Only the outer call decides who clips."""
+        if self._is_clipping:
+            return original(*args, **kwargs)
+        self._is_clipping = True
+        try:
+            return wrapper(original, *args, **kwargs)
+        finally:
+            self._is_clipping = False
 
     def _clip_norm(
         self,

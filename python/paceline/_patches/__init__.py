@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Callable
+from types import CellType
 from typing import Any
 
 Undo = Callable[[], None]
@@ -48,6 +49,16 @@ class Patch:
         return self.replace(
             owner, name, functools.wraps(original)(lambda *args, **kwargs: wrapper(original, *args, **kwargs))
         )
+
+    def wrap_inside(self, name: str, cell: CellType, wrapper: Callable[..., object]) -> Undo:
+        """Like `wrap`, for a decorated function. It replaces the inner function, which the decorator keeps in `cell`.
+
+        So the patch also holds for callers that have imported the function earlier, or under another name.
+        """
+        self._check(name)
+        original = cell.cell_contents
+        cell.cell_contents = functools.partial(wrapper, original)
+        return functools.partial(setattr, cell, "cell_contents", original)
 
     def override(self, obj: object, name: str, method: object) -> Undo:
         """Gives one object another method, through a subclass. Its copies and pickles have the original class.
