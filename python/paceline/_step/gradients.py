@@ -24,6 +24,7 @@ from paceline._base import transfers
 from paceline._base.backend import Assignment, Exchange, Rerouted, TensorViews, Vote
 from paceline._state.norms import GradientSampler, Norm, sample_rows
 from paceline._state.tensors import FlatModel
+from paceline._step import sparse_rows
 from paceline._step.memory import Accumulator
 from paceline._step.skips import SkipVote
 from paceline._step.step_loss import StepLoss, Term
@@ -36,10 +37,6 @@ _HUGE_SCALE = 2.0**32  # Without float16 a GradScaler grows beyond this, until t
 def _norm(tensors: Sequence[torch.Tensor]) -> float:
     """Returns the Euclidean norm of all values. It waits once for each device other than the CPU."""
     return float(Norm(tensors))
-
-
-def _dense(gradients: Sequence[torch.Tensor | None]) -> list[torch.Tensor | None]:
-    return [gradient.to_dense() if gradient is not None and gradient.is_sparse else gradient for gradient in gradients]
 
 
 class ScheduleBallot(NamedTuple):
@@ -80,7 +77,8 @@ class _Route:
 
         def job() -> None:
             if float(weight) != 0:
-                flat.load(bucket, _dense(gradients), float(scale))
+                dense = [sparse_rows.to_marked_dense(gradient, float(scale)) for gradient in gradients]
+                flat.load(bucket, dense, float(scale))
             if sends or is_collective:
                 exchange.ready(len(model.names) + 1 + flat.offsets[bucket.start], float(weight))
 
@@ -125,6 +123,8 @@ class GradientAverager:
         Whether some gradients are not exchanged yet.
     is_void
         Whether an exchange of this step has failed, so no optimizer may update.
+    lacking_rows
+        Parameters whose sparse mean has lacked a row that this worker has touched, in any step.
     """
 
     def __init__(self, model: FlatModel, scalers: Sequence[torch.amp.GradScaler], scales: bool) -> None:
@@ -144,6 +144,7 @@ class GradientAverager:
         self._needs_resend = False
         self._sampler = GradientSampler(model.parameters)
         self._sparse = model.sparse_weights()
+        self.lacking_rows: set[torch.Tensor] = set()
         self.accumulator: Accumulator | None = None
         self._weight: SupportsFloat = 1.0
         self._scale: SupportsFloat = 1.0  # Loss scale of the open exchange.
@@ -423,7 +424,9 @@ class GradientAverager:
         gradient = parameter.grad
         is_sparse = parameter in self._sparse if gradient is None else gradient.is_sparse
         if is_sparse:
-            mean = flat.values(index).to_sparse(1) * float(self._scale)
+            mean = sparse_rows.from_marked_dense(flat.values(index)) * float(self._scale)
+            if gradient is not None and float(self._sent_weight) and sparse_rows.lacks_rows(mean, gradient):
+                self.lacking_rows.add(parameter)
             parameter.grad = mean.to(parameter.device, parameter.dtype)
             return None
         parameter.grad = torch.empty_like(parameter)

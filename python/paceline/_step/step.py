@@ -267,8 +267,18 @@ class Step:
             self._skip_like_scaler(optimizer)
         elif self._passes_screen():
             self.pin()
+            self._check_sparse_rows(optimizer)
             return True
         return False
+
+    def _check_sparse_rows(self, optimizer: Optimizer) -> None:
+        """SGD and Adagrad treat a missing row like a row of zeros."""
+        lacking = self._gradients.lacking_rows
+        if not lacking or isinstance(optimizer, (torch.optim.SGD, torch.optim.Adagrad)):
+            return
+        if any(parameter in lacking for group in optimizer.param_groups for parameter in group["params"]):
+            text = f"{type(optimizer).__name__} has missed a row of a sparse gradient, because its mean was exactly 0"
+            self._backend.report(Effect.DIFFERENCE, "sparse_rows", f"{text}. {advice.WHOLE_BATCHES}")
 
     def _pushed_weight(self) -> float:
         """Returns the weight of the pushed gradient, which covers all iterations of the window.
