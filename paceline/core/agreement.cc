@@ -254,6 +254,46 @@ void alert_once(RunStats& stats, Outbox& out, WorkerId worker, std::string text,
   raise_alert(stats, out, AlertKind::Difference, worker, std::move(text), std::move(fix));
 }
 
+// The verdict changes even if the worker stays idle, because the model then lacks its data.
+void note_other_data(RunStats& stats, Outbox& out, WorkerId worker, const std::string& text) {
+  constexpr std::size_t kLongestReason = 1000;  // bytes
+  auto& reasons = stats.lockstep ? stats.lockstep->differences : stats.pushes.differences;
+  const auto known = std::ranges::find(reasons, "data", &Difference::kind);
+  if (known == reasons.end()) {
+    add_reason(reasons, {"data", text});
+  } else if (known->text.find(text) == std::string::npos && known->text.size() < kLongestReason) {
+    known->text += cat("; ", text);
+  }
+  alert_once(stats, out, worker,
+             cat(text,
+                 ". Each worker trains only its share of each epoch, so some samples may "
+                 "never be trained"),
+             "To train all samples, copy all data to each machine");
+}
+
+// Without a shared loader, a script states no fact about its data. The user's word decides then.
+void note_accepted_data(RunStats& stats, Outbox& out, WorkerId worker, const Profile& own,
+                        const Profile& first) {
+  const auto is_data = [](const Mismatch& one) { return one.own.topic == "data"; };
+  const bool is_compared = std::ranges::any_of(pair_facts(own.facts, first.facts), is_data);
+  const bool is_different = std::ranges::any_of(mismatches(own.facts, first.facts), is_data);
+  const std::string name = shown(own.machine);
+  if (own.machine == first.machine) {
+    if (is_different)
+      note_other_data(stats, out, worker, cat("the workers on ", name, " have different data"));
+  } else if (is_different) {
+    note_other_data(stats, out, worker, cat(name, " has other data than ", shown(first.machine)));
+  } else if (!is_compared) {
+    note_other_data(stats, out, worker,
+                    cat(name, " has its own data, according to --accept-difference"));
+  } else {
+    add_reason(stats.lockstep ? stats.lockstep->unchecked : stats.pushes.unchecked,
+               {"data", cat(name,
+                            " may have other data, according to --accept-difference. The "
+                            "samples that the run has compared are equal")});
+  }
+}
+
 }  // namespace
 
 Status check_inputs(const protocol::Join& own, const std::string& of_run) {
@@ -287,6 +327,8 @@ Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& firs
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& own,
                   const Profile& first) {
   stats.workers[worker.value].machine = shown(own.machine);
+  if (accepts(own, "data") || accepts(first, "data"))
+    note_accepted_data(stats, out, worker, own, first);
   std::vector<Mismatch> all = mismatches(own.facts, first.facts);
   if (const Differences found = unaccepted(all, own, first, false); !found.text.empty()) {
     alert_once(stats, out, worker,

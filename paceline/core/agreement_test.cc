@@ -92,6 +92,28 @@ TEST(Agreement, ADoubtfulDifferenceWarnsOnceOnBothScreens) {
   EXPECT_EQ(stats.workers[2].machine, "laptop");
 }
 
+TEST(Agreement, AcceptedDataIsADifferenceThatNamesEachMachineUnlessItIsEqual) {
+  const auto with_data = [](std::string machine, std::string length) {
+    return protocol::Profile{
+        std::move(machine), {{"data", "the length", std::move(length)}}, {"data"}};
+  };
+  const auto reason = [&](const std::vector<protocol::Profile>& others) {
+    RunStats stats;
+    stats.workers.resize(2);
+    Outputs outputs;
+    Outbox out;
+    out.begin(Time{}, outputs);
+    for (const protocol::Profile& own : others)
+      note_profile(stats, out, {1}, own, with_data("desk", "10"));
+    return stats.pushes.differences.empty() ? "" : stats.pushes.differences.front().text;
+  };
+  EXPECT_EQ(reason({with_data("laptop", "10"), {"desk", {}, {"data"}}}), "");
+  EXPECT_EQ(reason({with_data("a", "20"), with_data("b", "30"), with_data("a", "20")}),
+            "a has other data than desk; b has other data than desk");
+  EXPECT_EQ(reason({with_data("desk", "20")}), "the workers on desk have different data");
+  EXPECT_THAT(reason({{"laptop", {}, {"data"}}}), HasSubstr("laptop has its own data"));
+}
+
 protocol::Profile with_frozen(double norm, std::string layout = "bfloat16 [4]") {
   return {"laptop", {{"model", "the frozen tensor w", std::move(layout), {norm}, 0.01}}};
 }

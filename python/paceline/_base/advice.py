@@ -23,6 +23,14 @@ def choose(with_prepare: str, under_framework: str) -> str:
     return with_prepare if caller == "script" else under_framework
 
 
+def declaration() -> str:
+    """Says how a script with its own loop declares that it depends on no count of iterations."""
+    if caller == "script":
+        return "give paceline.prepare() depends_on_iteration_count=False"
+    setup = "accelerator.prepare()" if caller == "Accelerate" else "Fabric's setup"
+    return f"call paceline.prepare(model, optimizer, loader, depends_on_iteration_count=False) after {setup}"
+
+
 def accumulation() -> str:
     """Says what a script can do if the run does not know that it accumulates gradients."""
     return {

@@ -39,6 +39,8 @@ class Settings:
     locals: int = 1  # Number of workers on its machine.
     split_batches: str = "auto"
     exact: bool = False
+    merge: bool = False
+    max_steps: int = 0  # 0: no limit
     # False on the first machine under `--trust owner`, where no other machine may name a file.
     takes_paths: bool = True
     policy: str = ""  # Policy of the parameter server. Empty in lockstep.
@@ -70,14 +72,6 @@ class Settings:
     @property
     def accepted_topics(self) -> list[str]:
         return self.accept_difference.split(",")
-
-    @property
-    def withheld_topics(self) -> list[str]:
-        """Topics in which this worker states no facts.
-
-        The first machine states all, because a resume is compared with them.
-        """
-        return self.accepted_topics if self.is_remote else []
 
     @property
     def is_first_remote(self) -> bool:

@@ -41,6 +41,20 @@ def _accepts_other_settings(setup: Setup) -> bool:
     return not set(_SETTINGS).isdisjoint(setup.settings.accepted_topics)
 
 
+def _to_state(found: list[facts.Fact], setup: Setup) -> list[facts.Fact]:
+    """Leaves out the topics in which another machine may differ from the first one.
+
+    Only the first machine's facts may decide a resume. The facts about the data stay as doubtful ones, because the
+    verdict must say whose data differs.
+    """
+    accepted = setup.settings.accepted_topics if setup.settings.is_remote else []
+    return [
+        dataclasses.replace(fact, is_decisive=False) if fact.topic in accepted else fact
+        for fact in found
+        if fact.topic == "data" or fact.topic not in accepted
+    ]
+
+
 def _explain_resume(setup: Setup) -> None:
     """Says what `--resume` cannot restore in a loop that may keep counters."""
     is_undeclared = setup.has_own_loop and setup.depends_on_iteration_count
@@ -59,9 +73,9 @@ def _explain_resume(setup: Setup) -> None:
         "paceline: --resume restores the model and the optimizer, but the loop's own counters start again. "
         "A limit of steps may then train too long, and files may get wrong step numbers. %s"
         "If the script can resume from its own checkpoint, use that instead of --resume. "
-        "Otherwise count with paceline.steps() and paceline.epochs()%s",
+        "Otherwise count with paceline.steps() and paceline.epochs(), and %s",
         epochs,
-        advice.choose(", and give paceline.prepare() depends_on_iteration_count=False", ""),
+        advice.declaration(),
     )
 
 
@@ -79,15 +93,12 @@ class Membership:
     def describe(self, setup: Setup, components: Components, epoch: int) -> Setup:
         """Looks at the script as it would train alone. Returns the setup with the findings."""
         own = origin.describe(components)
-        withheld = setup.settings.withheld_topics
-        found = facts.collect(
-            components, None if "data" in withheld else setup.loader, epoch, setup.optimizer_settings
-        )
+        found = facts.collect(components, setup.loader, epoch, setup.optimizer_settings)
         is_fresh = facts.is_fresh(components)
         # An argument may name the script's own checkpoint, or another machine's folder.
         if is_fresh and not setup.settings.is_remote:
             found.append(facts.of_arguments())
-        self._facts = [fact for fact in found if fact.topic not in withheld]
+        self._facts = _to_state(found, setup)
         is_augmented = any(fact.name.startswith(AUGMENTED) for fact in self._facts)
         settings = {
             topic: {fact.name: fact.value for fact in self._facts if fact.topic == topic} for topic in _SETTINGS
@@ -101,8 +112,9 @@ class Membership:
         """Fixes the order of the data, and enrolls for a training's first phase."""
         if setup.order:
             setup.order.begin(replica.progress.epoch)
-            if setup.stream and "data" not in setup.settings.withheld_topics:
-                self._facts += facts.of_stream(setup.stream, replica.progress.step or setup.origin["steps"])
+            if setup.stream:
+                step = replica.progress.step or setup.origin["steps"]
+                self._facts += _to_state(facts.of_stream(setup.stream, step), setup)
             if setup.settings.rank:
                 offset_seeds(setup.seed_offset)
             setup.order.count_foreign_seeds()  # What was drawn so far does not count.
