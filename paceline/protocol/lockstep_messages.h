@@ -497,6 +497,7 @@ struct Finding {
     Sliced,      // The worker has trained less than one of the script's batches at once.
     EachBatch,   // The script needs PartRule::exchanges_each_batch.
     MinPart,     // A part must have at least `number` positions.
+    NoServers,   // The parameter server would refuse the script, so no hint may recommend it.
   };
   Effect effect = Effect::Note;
   std::string kind;  // A word for programs, such as "loop_counter".

@@ -49,7 +49,7 @@ inline std::string_view validate(ScriptActivity::Kind kind) {
   return require(kind <= ScriptActivity::Kind::Computing, "an unknown activity");
 }
 inline std::string_view validate(Finding::Effect effect) {
-  return require(effect <= Finding::Effect::MinPart, "an unknown effect");
+  return require(effect <= Finding::Effect::NoServers, "an unknown effect");
 }
 inline std::string_view validate(FetchReplica::Kind kind) {
   return require(kind <= FetchReplica::Kind::Result, "an unknown kind of replica");

@@ -218,6 +218,9 @@ class Effect(enum.IntEnum):
     MIN_PART = 8
     """A part must have at least `number` positions."""
 
+    NO_SERVERS = 9
+    """The parameter server would refuse the script."""
+
 class Position:
     """The last assignment, and where the worker and the run are now."""
 

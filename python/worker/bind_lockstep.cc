@@ -99,7 +99,8 @@ void bind_enums(nb::module_& module) {
       .value("SLICED", Effect::Sliced,
              "The worker has trained a slice of a batch. `number` is that step's `AuditResult`.")
       .value("EACH_BATCH", Effect::EachBatch, "The script needs `PartRule.exchanges_each_batch`.")
-      .value("MIN_PART", Effect::MinPart, "A part must have at least `number` positions.");
+      .value("MIN_PART", Effect::MinPart, "A part must have at least `number` positions.")
+      .value("NO_SERVERS", Effect::NoServers, "The parameter server would refuse the script.");
 }
 
 void bind_position(nb::module_& module) {

@@ -2,6 +2,7 @@
 
 import copy
 import dataclasses
+import functools
 import itertools
 import operator
 import pickle
@@ -208,6 +209,46 @@ def test_workers_train_what_the_script_trains_alone(monkeypatch, name):
     )
     if name == "accumulation":
         assert [index for step, index in run.vectors if step == 1] == [0]
+
+
+def train_rows(session, make_optimizer, factors, after_step=lambda table: None):
+    """Each step has two samples, which multiply the rows 0 and 1, or row 0 twice, by these factors."""
+    table = nn.Embedding.from_pretrained(torch.ones(3, 2), freeze=False, sparse=True)
+    optimizer = make_optimizer(table.parameters())
+    loader = torch.utils.data.DataLoader(factors, batch_size=2)
+    if session:
+        session.add(table, optimizer)
+        LoaderLoop(session, loader, 1)
+    for rows, factor in loader:
+        optimizer.zero_grad()
+        (table(rows).sum(1) * factor).mean().backward()
+        optimizer.step()
+        after_step(table)
+    return table.weight.detach()
+
+
+@pytest.mark.parametrize("last, is_lost", [([(0, 0), (1, 0)], False), ([(0, 1), (0, -1)], True)])
+def test_a_sparse_gradient_keeps_its_rows_of_zeros_or_the_run_says_so(last, is_lost):
+    script = functools.partial(train_rows, make_optimizer=torch.optim.SparseAdam, factors=[(0, 1), (1, 2), *last])
+    weights, _ = (run := FakeRun(lambda _: [1, 1])).train(script, 2)
+    assert torch.equal(weights, script(None)) != is_lost
+    assert ((Effect.DIFFERENCE, "sparse_rows") in run.findings) == is_lost
+
+
+@pytest.mark.parametrize(
+    "optimizer, after_step, fits",
+    [
+        (torch.optim.SGD, lambda table: None, True),
+        (torch.optim.SparseAdam, lambda table: None, False),
+        (torch.optim.SGD, lambda table: table.weight.data.clamp_(max=0.5), False),
+    ],
+    ids=["SGD", "another optimizer", "clamped weights"],
+)
+def test_the_run_learns_whether_the_servers_would_refuse_the_script(optimizer, after_step, fits):
+    (run := FakeRun(lambda _: [1, 1])).train(
+        lambda session: train_rows(session, optimizer, [(0, 1)] * 2, after_step), 2
+    )
+    assert run.suits_servers == fits
 
 
 def test_an_adapter_that_owns_the_loop_gets_whole_micro_batches():

@@ -171,7 +171,7 @@ AuditDecision AuditJudge::pass(const Comparison& found, const AuditAttempt& atte
       cat("sharing has changed ", change_text(error), ", though not for other samples");
   if (is_clear) {
     if (user_.is_exact) return refuse("sliced_loss", text, kHowToSlice);
-    const std::string hint = ". With --exact, each step would stay whole";
+    const std::string hint = user_.merges ? "" : ". With --exact, each step would stay whole";
     decision.findings.push_back({FindingEffect::Unchecked, "unconfirmed", text});
     decision.findings.push_back({FindingEffect::Note, "unconfirmed", text + hint});
   } else if (error > 0) {
@@ -214,7 +214,7 @@ AuditDecision AuditJudge::fail_parts(double error, const AuditTeam& team) {
   const std::string text = "slicing has changed " + change_text(error);
   // If each worker can get a micro-batch, whole ones leave nobody idle.
   if (error <= kSmallError && !user_.is_exact && micro_batches <= team.auditors.size()) {
-    const std::string hint = ". With --exact, such batches stay whole";
+    const std::string hint = user_.merges ? "" : ". With --exact, such batches stay whole";
     return end({.audit_result = protocol::AuditResult::Close,
                 .findings = {{FindingEffect::Difference, "small_error", text + hint}}});
   }

@@ -28,11 +28,12 @@ inline constexpr std::string_view kCoupledSamplesHint =
     "With --split-batches on, the workers split it as DDP does, which suits mixup but changes the "
     "training";
 
-// The hint if workers are idle because the batch cannot be divided. The parameter server makes no
-// audits, so the user must tell it to keep the batches whole.
-inline constexpr std::string_view kWholeBatchHint =
-    "To use all workers, accumulate gradients, or try --sync elastic_bsp --split-batches off. Both "
-    "change the training";
+// The first words of the hint if workers are idle because the batch cannot be divided.
+inline constexpr std::string_view kWholeBatchHint = "To use all workers, ";
+
+// Returns the rest of that hint. It names only options that this script can run with.
+std::string way_to_share(const protocol::Enroll& script, const UserChoices& user,
+                         bool suits_servers);
 
 // Says in one sentence what the plan is, and why. `candidates` include those that are idle.
 std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,

@@ -77,6 +77,10 @@ TEST_F(Choice, TheReasonForASlowLinkNamesMerges) {
   add(1);
   add(1, 0, 20);
   EXPECT_THAT(reason(), HasSubstr("a faster network would help. Or try --merge"));
+  input.suits_merges = false;
+  EXPECT_EQ(reason().find("--merge"), std::string::npos);
+  input.suits_merges = input.user.is_exact = true;
+  EXPECT_EQ(reason().find("--merge"), std::string::npos);
 }
 
 TEST_F(Choice, OneWorkerTrainsOnASlowLinkUnlessTheGradientsAreNarrow) {

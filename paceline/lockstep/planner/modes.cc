@@ -208,9 +208,10 @@ class AloneModel final : public CostModel {
     if (step * kMinGain < estimator_.alone)
       return cat(cost_text(step + gradients.upkeep(*plan)),
                  "; --split-batches on uses all workers");
+    const bool may_merge = input_.suits_merges && !input_.user.is_exact;
     return cat("an exchange takes ", time_text(estimator_.lossless_exchange(*plan)),
                " and a whole step ", time_text(estimator_.alone), "; ", kNetworkObstacle,
-               ". Or try --merge, which sends less, but changes the result");
+               may_merge ? ". Or try --merge, which sends less, but changes the result" : "");
   }
 };
 

@@ -123,6 +123,7 @@ struct PlannerInput {
   Backends backends = {};              // Of torch.distributed, for synchronous steps.
   std::set<WorkerId> late = {};        // Workers that are expected back.
   double audit_gap = HUGE_VAL;  // Steps between two audits whose readings replace parts of steps.
+  bool suits_merges = true;     // False if merges would harm the script.
   bool may_share = true;        // False while the GainCheck pauses the sharing.
   std::optional<TimedSteps> timed = {};  // Set if sharing was slower than one worker.
   Activity activity = Activity::Train;   // Purpose of the current plan.

@@ -41,8 +41,9 @@ std::string advice_on_waiting(const Json& status) {
     all += seconds_in(worker, "waiting");
     if (field(worker, "idle") == true) idle += seconds_in(worker, "waiting");
   }
-  if (text(status, "reason").ends_with(core::lockstep::kWholeBatchHint))
-    return cat(", because the batch cannot be divided. ", core::lockstep::kWholeBatchHint);
+  const std::string reason = text(status, "reason");
+  if (const auto hint = reason.find(core::lockstep::kWholeBatchHint); hint != std::string::npos)
+    return cat(", because the batch cannot be divided. ", reason.substr(hint));
   if (idle > all / 2 && !list(status, "partitions").empty())
     return ", mostly because some are idle: more partitions would give them work";
   if (idle > all / 2) {

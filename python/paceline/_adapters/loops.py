@@ -259,14 +259,20 @@ class LoaderLoop:
         min_samples = max(division.min_samples, session.cursor.rule.multiple, session.cursor.rule.min_part)
         is_too_small = 0 < division.batch_size < max(2, setup.settings.size) * min_samples
         is_slow = session.cursor.pads_windows or (division.keeps_iterations and is_too_small)
-        if accumulation > 1 and is_slow and advice.caller == "script" and not setup.settings.policy:
-            self._is_advised = True
-            text = (
-                f"the workers would be faster if they shared the {accumulation} batches of a step. "
+        if accumulation == 1 or not is_slow or setup.settings.policy:
+            return
+        if advice.caller == "script":
+            fix = (
                 "That needs `if paceline.should_step():`, and "
                 f"paceline.prepare(..., gradient_accumulation_steps={accumulation}, depends_on_iteration_count=False)"
             )
-            session.backend.report(Effect.NOTE, "should_step", text)
+        elif advice.caller == "Accelerate" and division.keeps_iterations and division.accumulation > 1:
+            fix = f"If the loop depends on no counter, {advice.declaration()}"
+        else:
+            return
+        self._is_advised = True
+        text = f"the workers would be faster if they shared the {accumulation} batches of a step. {fix}"
+        session.backend.report(Effect.NOTE, "should_step", text)
 
     def _begin_iteration(self, one: Iteration) -> Step:
         return self._session.begin_iteration(one)

@@ -17,6 +17,7 @@ from paceline._step.watchers.frozen import FrozenWatch
 from paceline._step.watchers.losses import LossWeigher
 from paceline._step.watchers.missed_saves import MissedSaves
 from paceline._step.watchers.noise import NoiseWatch
+from paceline._step.watchers.server_fit import ServerFit
 from paceline._step.watchers.shared_rate import SharedRate
 from paceline._step.watchers.watcher import Watcher
 from paceline._step.window import Window
@@ -48,7 +49,9 @@ class OpenPhase:
             CopyWatch(setup, backend, replica),
             self.shared_rate,
         ]
-        if not backend.replicates:
+        if backend.replicates:
+            self.watchers.append(ServerFit(setup, backend, replica))
+        else:
             self.watchers.append(AverageUpdates(setup, backend, replica.averages))
         board = saving.board() if setup.has_own_loop else None
         if board:

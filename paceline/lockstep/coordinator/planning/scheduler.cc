@@ -55,6 +55,7 @@ void Scheduler::take(WorkerId, const protocol::Finding& finding) {
   const protocol::PartRule before = run_.progress.rule();
   audits_.take(finding);
   run_.findings.take(finding);
+  if (finding.effect == protocol::Finding::Effect::NoMerges) planner_input_.suits_merges = false;
   run_.progress.set_rule(tightened(run_.progress.rule(), finding, job_.script.units));
   if (run_.progress.rule() != before) follow_rule();
 }
@@ -584,7 +585,8 @@ void Scheduler::explain_plan(std::span<const Candidate> candidates) {
     reason += ". An idle worker has old weights, so its own log lines are stale";
     if (run_.progress.rule().audit_result == protocol::AuditResult::Differs)
       reason += cat(". ", kCoupledSamplesHint);
-    reason += cat(". ", kWholeBatchHint);
+    reason += cat(". ", kWholeBatchHint,
+                  way_to_share(job_.script, planner_input_.user, run_.findings.suits_servers()));
   }
   run_.metrics.set_reason(std::move(reason));
   if (is_news) run_.out.log(Level::Info, run_.stats.lockstep->reason);

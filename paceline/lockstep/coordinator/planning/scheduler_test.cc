@@ -28,7 +28,7 @@ TEST_F(SchedulerTest, ANewRuleForPartsEndsTheRoundsAndShapesTheNextPlan) {
   for (const auto& [worker, share] : plan.shares) EXPECT_EQ(share, 6U);
 }
 
-TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDivided) {
+TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDividedAndTheServersTakeTheScript) {
   using enum protocol::Finding::Effect;
   for (const WorkerId worker : run.roster.present()) {
     measure(worker);
@@ -40,13 +40,17 @@ TEST_F(SchedulerTest, HintsAtAPolicyOnlyIfTheBatchCannotBeDivided) {
     for (const WorkerId worker : run.roster.present())
       all.push_back(run.candidate(worker, job.planner_input.batch).value());
     fresh.adopt(Activity::Train, {.shares = {{kMain, 12}}}, all);
-    return run.stats.lockstep->reason.ends_with(kWholeBatchHint);
+    return run.stats.lockstep->reason.find("--sync elastic_bsp") != std::string::npos;
   };
   EXPECT_FALSE(has_hint());
   scheduler.take(kMain, {.effect = Multiple, .number = 12});
   EXPECT_TRUE(has_hint());
   run.progress.set_rule({12, protocol::AuditResult::Varies});
   EXPECT_FALSE(has_hint());
+  run.progress.set_rule({12});
+  scheduler.take(kMain, {.effect = NoServers});
+  EXPECT_FALSE(has_hint());
+  EXPECT_NE(run.stats.lockstep->reason.find(kWholeBatchHint), std::string::npos);
 }
 
 TEST_F(SchedulerTest, ALoopThatMayPickItsDataByItsCounterStaysOnTheMainWorker) {

@@ -16,7 +16,8 @@ void Findings::take(const protocol::Finding& finding) {
   using enum protocol::Finding::Effect;
   if (finding.effect == NoMerges) harm_of_merges_ = finding;
   if (finding.effect == Sliced) metrics_.note_sliced();
-  if (finding.effect == NoMerges) return;
+  if (finding.effect == NoServers) suits_servers_ = false;
+  if (finding.effect == NoMerges || finding.effect == NoServers) return;
   // The summary shows these reasons. They are too common for a warning.
   if (finding.effect == Unchecked) return metrics_.add_unchecked({finding.kind, finding.text});
   if (finding.effect == Difference) metrics_.add_difference({finding.kind, finding.text});

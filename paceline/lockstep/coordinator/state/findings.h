@@ -29,6 +29,7 @@ class Findings {
   // Call it when the run would go on without a late worker. The first refusal says why.
   bool allow_taking_over();
   bool must_wait() const { return waits_.has_value(); }
+  bool suits_servers() const { return suits_servers_; }
   void note_merge();
   void note_lost_change();
   void judge(const protocol::Position& position);  // The run has this replica now.
@@ -42,6 +43,7 @@ class Findings {
   std::optional<std::string> waits_;  // Why the run waits. Empty once the user knows.
   std::optional<protocol::Finding> harm_of_merges_;
   bool has_merged_ = false;
+  bool suits_servers_ = true;  // It outlasts a phase, because a hint is about the whole script.
 };
 
 }  // namespace paceline::core::lockstep

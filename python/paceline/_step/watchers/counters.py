@@ -30,11 +30,10 @@ from paceline._step.window import Kind
 
 
 def _fix() -> str:
-    declare = (
-        ", give any averaged weights to paceline.register_average(), "
-        "and give paceline.prepare() depends_on_iteration_count=False"
+    return (
+        "Use paceline.steps() for limits and schedules, give any averaged weights to paceline.register_average(), "
+        f"and {advice.declaration()}"
     )
-    return "Use paceline.steps() for limits and schedules" + advice.choose(declare, "")
 
 
 def _policy_warning() -> str:
@@ -42,13 +41,12 @@ def _policy_warning() -> str:
     ways = ["set the limit in epochs", "count with paceline.steps()"]
     if accumulation := advice.shared_accumulation():
         ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
-    text = (
+    return (
         f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may "
-        "differ from the run's steps. A limit in steps then ends late and passes the end of the learning-rate "
-        f"schedule, and files get other numbers. To avoid that, {', or '.join(ways)}"
+        "differ from the run's steps. Files then get other numbers. A limit in steps ends late, unless the scheduler "
+        f"states its end or the run has --max-steps. To avoid that, {', or '.join(ways)}. "
+        f"If the loop depends on no counter, {advice.declaration()}"
     )
-    declare = ". If the loop depends on no counter, give paceline.prepare() depends_on_iteration_count=False"
-    return text + advice.choose(declare, "")
 
 
 class CounterWatch(Watcher):
@@ -190,7 +188,10 @@ class CounterWatch(Watcher):
         if not (shift and self._may_count):
             return
         text = f"{self._shifts.text(shift)}, which shifts any count that the loop keeps. {_fix()}"
-        if shift is Shift.MICRO_BATCHES and not self._setup.settings.policy:
+        settings = self._setup.settings
+        # Under --exact, the workers can only slice each micro-batch.
+        can_slice = self._setup.checked_batch > 0
+        if shift is Shift.MICRO_BATCHES and can_slice and not (settings.policy or settings.merge):
             text += ". With --exact, each worker runs all iterations"
         self._report_count(text)
 

@@ -240,7 +240,8 @@ class LossWeigher(Watcher):
             # The audits measure the error, and refuse a large one.
             if is_sliced:
                 text = "the terms of the loss are means over different labels, so slicing has changed the gradient"
-                self._report(Effect.DIFFERENCE, "small_error", f"{text}. With --exact, such batches stay whole")
+                hint = "" if setup.settings.merge else ". With --exact, such batches stay whole"
+                self._report(Effect.DIFFERENCE, "small_error", text + hint)
             return
         can_exchange = division.keeps_iterations and division.accumulation > 1 and not setup.has_one_exchange
         if can_exchange and not (is_weighed or window.rule.exchanges_each_batch):

@@ -1,0 +1,57 @@
+"""Tells a run in lockstep if the parameter server would refuse the script, so that no hint recommends `--sync`."""
+
+from __future__ import annotations
+
+import torch
+
+from paceline import _compat
+from paceline._base.backend import Backend, Effect
+from paceline._engines.server_optimizer import ServerOptimizer
+from paceline._state.replica import Replica
+from paceline._step.setup import Setup
+from paceline._step.step import Step
+from paceline._step.watchers.watcher import Watcher
+from paceline.errors import InvalidArgument
+
+
+class ServerFit(Watcher):
+    """Checks the script's objects and its first step on this worker. The run gives no hint before that step."""
+
+    def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
+        self._setup, self._backend, self._replica = setup, backend, replica
+        self._is_checked = False
+        self._calls = 0  # Calls of the optimizer in the open window.
+        self._updated: tuple[int, list[torch.Tensor]] | None = None  # Writes and some weights after the last call.
+
+    def begin_window(self, step: Step) -> None:
+        self._calls, self._updated = 0, None
+
+    def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
+        if not self._is_checked and step.may_commit:
+            model = self._replica.model
+            self._calls += 1
+            self._updated = _compat.count_writes(model.parameters), model.sample(2)
+
+    def end_window(self, step: Step) -> None:
+        if self._is_checked or not (step.counts and step.has_trained):
+            return
+        self._is_checked = True
+        if not (self._fits_objects() and self._fits_step(step)):
+            self._backend.report(Effect.NO_SERVERS, "servers", "")
+
+    def _fits_objects(self) -> bool:
+        phase, replica = self._setup.phase, self._replica
+        if phase.training or phase.growth or replica.unknown_wrappers:
+            return False
+        try:
+            ServerOptimizer(replica.model, replica.optimizers).hyperparameters()
+        except InvalidArgument:
+            return False
+        return True
+
+    def _fits_step(self, step: Step) -> bool:
+        """The servers need one `optimizer.step()` for each window, and only they may change the weights."""
+        if self._updated is None:
+            return step.has_stepped  # A GradScaler has left the call out.
+        model, (writes, sample) = self._replica.model, self._updated
+        return self._calls == 1 and writes == _compat.count_writes(model.parameters) and model.still_has(sample)
