@@ -243,6 +243,8 @@ std::vector<Option> run_options(launch::RunArgs& args) {
         &args.sync},
        {"--code CODE", "Uses the parameter server with bsp, and a code from `paceline list codes`",
         &args.code},
+       {"--max-steps N", "Ends the training after N optimizer steps; needs --sync or --code",
+        &args.max_steps},
        compression_option(args),
        resume_option(args)});
   add_group(options, "Other machines", open_options(args));

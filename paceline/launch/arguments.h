@@ -29,6 +29,7 @@ struct ConfigArgs {
   std::optional<std::string> task;
   std::optional<std::string> hidden;
   std::optional<std::string> epochs;
+  std::optional<std::string> max_steps;
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;
   std::optional<std::string> exchange;

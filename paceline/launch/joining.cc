@@ -110,6 +110,7 @@ Result<store::RunSpec> own_spec(const std::string& of_run, ScriptArgs args, cons
   spec->cluster.step_floor_ms.clear();
   // The run has decided these.
   args.sync = args.split_batches = args.code = args.compression = args.exchange = std::nullopt;
+  args.max_steps = std::nullopt;
   args.exact = args.merge = args.main_first = args.torchrun_env = false;
   spec = on_this_host(std::move(*spec), args, script);
   if (!spec) return spec;

@@ -25,6 +25,8 @@ std::string settings_of(const core::agent::Spawn& spawn, const store::RunSpec& s
       {"accept_difference", spec.cluster.accept_difference},
       {"takes_paths", spec.cluster.trust == store::Trust::All || !programs.is_first_host},
       {"exact", spec.sync.exact},
+      {"merge", spec.sync.merge},
+      {"max_steps", spec.train.max_steps.value_or(0)},
       {"attach_timeout", spec.cluster.attach_timeout},
       {"is_resumed", !spec.run.resume.empty()},
       {"run_id", spec.run.id},

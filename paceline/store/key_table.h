@@ -131,6 +131,11 @@ void each_key(C& config, const Visit& visit) {
         train.samples);
   visit(Key{"train.epochs", "The budget in passes over the training set.", {0, 1e6, true}},
         train.epochs);
+  visit(Key{"train.max_steps",
+            "Scripts on the parameter server: the optimizer step after which the training ends. If "
+            "unset, a script's own loop ends with its learning-rate schedule.",
+            {1, 1e9}},
+        train.max_steps);
   visit(Key{"train.batch_size",
             "Samples per worker and step. If hosts share partitioned data: per partition and step.",
             {1, 1e6}},

@@ -401,6 +401,16 @@ Status check_train(const RunSpec& config) {
     return wrong("train.batch_size must be 1 for a script",
                  "leave it out, and set the batch size in the script's loader", "train.batch_size");
   }
+  if (train.max_steps && !config.is_script()) {
+    return wrong("train.max_steps is only for `paceline run`", "set train.samples or train.epochs",
+                 "train.max_steps");
+  }
+  if (train.max_steps && config.is_lockstep()) {
+    return wrong("a limit of steps needs --sync or --code",
+                 "leave it out, and set the limit in the script. In lockstep, each worker's loop "
+                 "runs every step",
+                 "train.max_steps");
+  }
   if (train.stop_at_target && !train.target_accuracy) {
     return wrong("train.stop_at_target needs a target", "set train.target_accuracy",
                  "train.stop_at_target");

@@ -108,6 +108,7 @@ struct RunSpec {
     // The run's budget, in samples or in epochs. complete() turns epochs into samples.
     std::optional<std::uint64_t> samples;
     std::optional<double> epochs;
+    std::optional<std::uint64_t> max_steps;  // Only for a script on the parameter server.
     std::uint64_t batch_size = 32;
     std::optional<double> target_accuracy;
     bool stop_at_target = false;

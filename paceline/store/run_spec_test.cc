@@ -201,6 +201,23 @@ TEST(RunSpecTest, AScriptTakesItsBatchSizeFromItsLoader) {
   EXPECT_THAT(to_string(refused.error()), HasSubstr("must be 1 for a script"));
 }
 
+TEST(RunSpecTest, ALimitOfStepsNeedsAScriptOnTheParameterServer) {
+  RunSpec script = script_defaults();
+  script.model.program = script.model.script = "train.py";
+  const auto error = [](const RunSpec& spec, const char* steps, Override engine) {
+    const auto result = with_overrides(
+        spec, "run", std::vector<Override>{{"train.max_steps", steps, "--max-steps"}, engine});
+    return result ? "" : to_string(result.error());
+  };
+  const Override policy{"sync.policy", "asp", "--sync"};
+  EXPECT_EQ(error(script, "150", policy), "");
+  EXPECT_EQ(error(script, "150", {"code.scheme", "frc:s=1", "--code"}), "");
+  EXPECT_THAT(error(script, "150", {"sync.merge", "true", "--merge"}), HasSubstr("needs --sync"));
+  for (const char* steps : {"0", "-1", "1.5", "many"})
+    EXPECT_THAT(error(script, steps, policy), HasSubstr("--max-steps"));
+  EXPECT_THAT(error({}, "150", {"train.samples", "9", "--set"}), HasSubstr("`paceline run`"));
+}
+
 TEST(RunSpecTest, OnlyAPolicyOrACodeGivesAScriptTheParameterServer) {
   const auto engine = [](std::vector<Override> options) -> std::string {
     RunSpec spec = script_defaults();

@@ -426,6 +426,8 @@ def epochs(*bounds: int, steps: int | None = None) -> Iterator[int]:
             epoch = loop.enter(epoch)
         if epoch < end:
             yield epoch
+        if in_run() and current().cursor.is_at_max_steps:
+            return
         epoch += 1
 
 

@@ -29,7 +29,7 @@ SETTINGS = {
 }  # fmt: skip
 LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": "bf16", "sync.take_over": False}
 LOCKSTEP |= {"sync.exchange": "tls"}
-SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True}
+SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True, "train.max_steps": 7}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
 OTHERS = {
@@ -94,7 +94,7 @@ def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, sett
         "train.sh",
         env=SHELL,
     )
-    assert done.code == 2 and "leave out --sync" in done.err
+    assert done.code == 2 and ("needs --sync" if "train.max_steps" in first else "leave out --sync") in done.err
     done = paceline("train", "--resume", folder)
     assert done.code == 2 and "paceline run --resume" in done.err
 

@@ -103,3 +103,35 @@ def test_under_a_policy_an_undeclared_loop_is_unchecked(tmp_path):
     assert "which shifts any count that the loop keeps" in done.stderr
     # The fetched moments may have a step more than the weights.
     assert list(map(float, done.stdout.split())) == [30, pytest.approx(30, abs=2)], done.stderr
+
+
+# It stops by its own count, which falls behind because the second worker makes every second step.
+COUNTING = """
+import accelerate, torch
+
+accelerator, model = accelerate.Accelerator(cpu=True), torch.nn.Linear(1, 1)
+optimizer = torch.optim.AdamW(model.parameters())
+scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 20)
+model, optimizer, scheduler, loader = accelerator.prepare(
+    model, optimizer, scheduler, torch.utils.data.DataLoader(torch.ones(50, 1))
+)
+count = 0
+while count < 20:
+    for batch in loader:
+        with accelerator.accumulate(model):
+            accelerator.backward(model(batch).sum())
+            optimizer.step()
+            scheduler.step()
+            optimizer.zero_grad()
+        count += accelerator.sync_gradients
+        if count >= 20:
+            break
+accelerator.print(scheduler.scheduler.last_epoch, optimizer.state_dict()["state"][1]["step"].item())
+"""
+
+
+def test_under_a_policy_a_loop_with_its_own_count_ends_with_its_schedule(tmp_path):
+    (script := tmp_path / "train.py").write_text(COUNTING)
+    done = run_script(script, options=["-np", 2, "--sync", "ssp:0"], cwd=tmp_path)
+    assert "the learning-rate schedule has ended at step 20" in done.stderr
+    assert list(map(float, done.stdout.split())) == [20, pytest.approx(20)], done.stderr

@@ -11,7 +11,8 @@ from unittest import mock
 
 import pytest
 import torch
-from paceline._adapters.loops import LoaderLoop
+from paceline import _compat
+from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._engines import policy
 from paceline._base.environment import Settings
 from paceline.errors import InvalidArgument
@@ -21,6 +22,8 @@ from paceline._state.tensors import FlatModel
 from paceline._step.session import Session
 from paceline._step.update_guard import warn_of_step_outside_loop
 from paceline._worker import Answer, PolicyWorker
+from torch.nn.utils import clip_grad_norm_, clip_grad_value_
+from torch.optim import lr_scheduler
 
 
 class FakeServers:
@@ -70,7 +73,8 @@ class FakeServers:
 def usual_clipping(monkeypatch):
     for name in ("clip_grad_norm_", "clip_grads_with_norm_", "clip_grad_value_"):
         if hasattr(torch.nn.utils, name):
-            monkeypatch.setattr(torch.nn.utils, name, getattr(torch.nn.utils, name))
+            cell = _compat.decorated_cell(getattr(torch.nn.utils, name))
+            monkeypatch.setattr(cell, "cell_contents", cell.cell_contents)
 
 
 def connect(monkeypatch, positions, *objects, batch_size=1, rank=1):
@@ -221,6 +225,26 @@ def test_a_push_overlaps_the_backward_pass_and_has_the_gradient_that_the_step_se
 
 
 @pytest.mark.parametrize(
+    "clip, limits",
+    [
+        (clip_grad_norm_, (0.5, 0)),
+        (torch.nn.utils.clip_grad.clip_grad_norm_, (0.5, 0)),
+        (clip_grad_value_, (0, 0.5)),
+        (functools.partial(clip_grad_norm_, norm_type=1), (0, 0)),
+    ],
+    ids=["imported", "from its module", "by value", "another norm"],
+)
+def test_the_servers_clip_whichever_name_the_script_uses(monkeypatch, clip, limits):
+    model = torch.nn.Linear(1, 1, bias=False)  # All norms of one value are equal.
+    session, servers = connect(monkeypatch, [0, 1], model, optimizer := torch.optim.SGD(model.parameters()))
+    session.begin_iteration(session.next_window().iterations[0])
+    model.weight.sum().backward()
+    clip(model.parameters(), 0.5)
+    optimizer.step()
+    assert servers.pushes[0][2:] == limits and bool(servers.differences) == (limits == (0, 0))
+
+
+@pytest.mark.parametrize(
     "make, sentence",
     [
         (lambda model: [torch.optim.Adagrad(model.parameters())], "and not Adagrad"),
@@ -349,18 +373,106 @@ def with_floor(num_training_steps):
     return lambda step: max(0.1, 1 - step / num_training_steps)
 
 
-@pytest.mark.parametrize(
-    "factor, end",
-    [
-        (functools.partial(cosine, num_training_steps=10**6), 10**6),
-        (with_floor(30), 30),
-        (lambda step: 0.5**step, None),
-    ],
-    ids=["Transformers", "Diffusers", "no length"],
-)
-def test_the_end_of_a_schedule(factor, end):
+def test_the_end_of_a_schedule():
     optimizer = torch.optim.SGD(torch.nn.Linear(1, 1).parameters())
-    assert stated_end(torch.optim.lr_scheduler.LambdaLR(optimizer, factor)) == end
+
+    def warm_up():
+        return lr_scheduler.LinearLR(optimizer, 0.1, total_iters=5)
+
+    def decay():
+        return lr_scheduler.CosineAnnealingLR(optimizer, 20)
+
+    def restarts():
+        return lr_scheduler.CosineAnnealingWarmRestarts(optimizer, 20)
+
+    cases = [
+        ([decay()], 20),
+        ([warm_up(), decay()], 20),
+        ([lr_scheduler.OneCycleLR(optimizer, 0.1, 30)], 30),
+        ([lr_scheduler.PolynomialLR(optimizer, 30)], 30),
+        ([lr_scheduler.LinearLR(optimizer, 1, 0, 30)], 30),
+        ([lr_scheduler.SequentialLR(optimizer, [warm_up(), decay()], [5])], 25),
+        ([lr_scheduler.ChainedScheduler([warm_up(), decay()])], 20),
+        ([lr_scheduler.LambdaLR(optimizer, functools.partial(cosine, num_training_steps=1e6))], 10**6),  # Transformers
+        ([lr_scheduler.LambdaLR(optimizer, with_floor(30))], 30),  # Diffusers
+        ([lr_scheduler.LambdaLR(optimizer, lambda step: 0.5**step)], None),
+        ([warm_up()], None),
+        ([restarts()], None),
+        ([lr_scheduler.LinearLR(optimizer, 1, 0.5, 30)], None),
+        ([lr_scheduler.SequentialLR(optimizer, [decay(), restarts()], [20])], None),
+        ([lr_scheduler.ChainedScheduler([decay(), restarts()])], None),
+    ]
+    assert [stated_end(schedulers) for schedulers, _ in cases] == [end for _, end in cases]
+
+
+class CountingScript:
+    """The main worker's script, with epochs of ten batches and a cosine of 14 steps. It gets every second step."""
+
+    def __init__(self, monkeypatch, positions=range(0, 100, 2), has_loader=True, max_steps=0, **options):
+        self.servers = FakeServers(positions, {"step": 0, "epoch": 0})
+        monkeypatch.setattr(policy, "PolicyWorker", self.servers.worker)
+        monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
+        model, self.loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(10)) if has_loader else range(10)
+        self.optimizer = torch.optim.SGD(model.parameters(), lr=1)
+        self.scheduler = lr_scheduler.CosineAnnealingLR(self.optimizer, 14)
+        self.session = Session(Settings(policy="asp", max_steps=max_steps))
+        self.session.add(model, self.optimizer, self.scheduler)
+        self.session.configure(**options)
+        LoaderLoop(self.session, self.loader, 1) if has_loader else OwnDataLoop(self.session, 1)
+        self.count = 0
+
+    def train(self, epochs, limit=math.inf, interval="step"):
+        """Returns the learning rate of each push."""
+        for _ in range(epochs):
+            for _ in self.loader:
+                self.optimizer.step()
+                if interval == "step":
+                    self.scheduler.step()
+                self.count += 1
+                if self.count >= limit:
+                    break
+            if self.count >= limit:
+                break
+            if interval == "epoch":
+                self.scheduler.step()
+        return [rate for (rate,), *_ in self.servers.pushes]
+
+
+def rates_at(steps):
+    return pytest.approx([cosine(step) for step in steps], abs=1e-6)
+
+
+@pytest.mark.parametrize("epochs, has_loader", [(2, True), (100, True), (100, False)])
+def test_a_loop_with_its_own_limit_ends_with_its_schedule(monkeypatch, caplog, epochs, has_loader):
+    script = CountingScript(monkeypatch, has_loader=has_loader)
+    assert script.train(epochs, limit=14) == rates_at(range(0, 14, 2))
+    assert script.session.progress.updates == script.scheduler.last_epoch == 14
+    assert "schedule has ended at step 14" in caplog.text and ("step_limit" in script.servers.doubts) == has_loader
+
+
+@pytest.mark.parametrize(
+    "epochs, step, options",
+    [(3, 2, {}), (2, 1, {}), (2, 2, {"depends_on_iteration_count": False}), (2, 2, {"max_steps": 50})],
+    ids=["further epochs", "a right count", "declared", "--max-steps"],
+)
+def test_a_loop_may_run_past_its_schedule(monkeypatch, epochs, step, options):
+    script = CountingScript(monkeypatch, range(0, 100, step), **options)
+    assert script.train(epochs) == rates_at(range(0, 10 * epochs, step))
+
+
+@pytest.mark.parametrize("interval, pushes", [("step", 0), ("epoch", 15)])
+def test_a_late_worker_first_shows_what_its_schedule_counts(monkeypatch, interval, pushes):
+    script = CountingScript(monkeypatch, range(15, 100))
+    assert len(script.train(2 if interval == "step" else 3, interval=interval)) == pushes
+
+
+def test_max_steps_ends_the_training_where_a_resume_can_continue(monkeypatch, caplog):
+    script = CountingScript(monkeypatch, max_steps=15, depends_on_iteration_count=False)
+    assert len(script.train(5, interval="epoch")) == 8 and caplog.text.count("reached --max-steps 15") == 1
+    progress = script.session.progress
+    assert (progress.updates, progress.epoch, script.scheduler.last_epoch) == (15, 1, 1)
+    with pytest.raises(InvalidArgument, match="waits for more steps"):
+        script.train(2000)
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,7 @@ from paceline._adapters import saved_steps
 from paceline._base import saved_folders, saving
 from paceline._data.order import length_of
 from paceline._step.session import current
+from paceline._step.window import Kind
 
 if TYPE_CHECKING:
     import torch
@@ -193,8 +194,9 @@ def patch_accumulation(kind: type[Accelerator], has_micro_batches: bool) -> None
                 current().follow_windows()
                 accelerator.sync_gradients = step.ends_window
             yield
-        # The script should count a dry run, in place of a step that this worker misses meanwhile.
-        if step and not step.window.is_dry_run:
+        # The script should count a dry run, in place of a step that this worker misses meanwhile. It should also count
+        # the dummies after the last step, because its loop may wait for that count.
+        if step and not (step.window.is_dry_run or step.window.kind is Kind.PAST_LIMIT):
             accelerator.sync_gradients &= current().should_step() and step.window.counts
 
     current().cleanup.callback(_patches.ACCELERATE.wrap(kind, "accumulate", accumulate))

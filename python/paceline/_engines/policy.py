@@ -172,7 +172,12 @@ class PolicyBackend:
 
     def _final_step(self) -> int | None:
         """Returns the step at which the training ends, counted from the run's start, or None if that is unknown."""
-        return self._last_step - self._replica.progress.run_start if self._last_step else None
+        limit = self._limit()
+        return limit - self._replica.progress.run_start if limit else None
+
+    def _limit(self) -> int:
+        """Returns the script's first step after the training, or 0."""
+        return self._last_step or self._replica.schedule_end.ahead_of(self._replica.progress.step)
 
     def _reached_step(self, part: Part) -> int:
         """The stream of parts goes on after the training's end."""
@@ -272,7 +277,7 @@ class PolicyBackend:
             "untrained": model.frozen_hash(),
             "epoch_positions": self._step_positions
             * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
-            "last_step": self._last_step,
+            "last_step": self._limit(),  # All workers meet there, even if the schedule turns out to count epochs.
             "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,

@@ -20,6 +20,7 @@ from paceline._state import instances, state
 from paceline._state.averages import Averages
 from paceline._state.base import Base
 from paceline._state.edits import Edits
+from paceline._state.schedule_end import ScheduleEnd
 from paceline._state.schedules import Schedule
 from paceline._state.tensors import FlatModel, chunks_of
 from paceline._worker import BaseRole as BaseRole
@@ -126,6 +127,7 @@ class Replica:
     registered_averages: list[object] = dataclasses.field(default_factory=list)
     optimizer_wrappers: list[object] = dataclasses.field(default_factory=list)
     edits: Edits = dataclasses.field(default_factory=Edits)
+    schedule_end: ScheduleEnd = dataclasses.field(default_factory=ScheduleEnd)
     decisions: Record | None = None
     epoch_loss: EpochLoss = dataclasses.field(default_factory=EpochLoss)
     kept_state: str = ""  # Path of a value that a restore could not copy, and that differs from the run's.

@@ -73,8 +73,16 @@ class Schedule:
     @property
     def may_lag(self) -> bool:
         """Whether the learning rate is unknown, because this worker has joined late and has got no replica."""
-        has_shown_interval = self._interval or self._updates or self._is_checked
-        return self._missed > 0 and not has_shown_interval
+        return self._missed > 0 and self.is_unobserved
+
+    @property
+    def is_unobserved(self) -> bool:
+        """Whether the script has had no chance yet to show when it calls the scheduler."""
+        return not (self._interval or self._updates or self._is_checked)
+
+    @property
+    def follows_steps(self) -> bool:
+        return self._interval == "step" and self.is_repeatable
 
     def begin_check(self) -> None:
         """A dummy window shows now whether the script calls the scheduler in each step."""

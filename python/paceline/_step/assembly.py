@@ -7,6 +7,7 @@ from paceline._base.backend import Phase
 from paceline._state.components import Components
 from paceline._state.edits import Edits
 from paceline._state.replica import Progress, Replica
+from paceline._state.schedule_end import ScheduleEnd
 from paceline._state.tensors import FlatModel
 from paceline._step.setup import Setup
 from paceline._step.update_guard import UpdateGuard
@@ -29,6 +30,7 @@ def make_replica(setup: Setup, components: Components, progress: Progress, guard
         components.averages,
         list(components.wrappers.values()),
         Edits(components.optimizers, schedules, setup.editable_settings),
+        ScheduleEnd(schedules if setup.ends_with_schedule else (), progress.step),
     )
 
 

@@ -33,6 +33,7 @@ from paceline._step.audit_windows import AuditWindows
 from paceline._step.setup import Setup
 from paceline._step.shuffle import SeedVote
 from paceline._step.skips import report_disagreement
+from paceline._step.step_limit import AtLimit, StepLimit
 from paceline._step.window import Kind, Start, Window
 from paceline.errors import NotFound
 
@@ -43,6 +44,8 @@ class Pending(enum.Enum):
     AUDIT = enum.auto()  # The next window is a dry run, or the step that has waited for the dry runs.
     # This worker has missed the step before a sync point. It gets a dummy, so that its framework validates or saves.
     SYNC = enum.auto()
+    DUMMY = enum.auto()  # See `AtLimit`.
+    SCHEDULER_CHECK = enum.auto()  # See `AtLimit`.
 
 
 class Cursor:
@@ -54,6 +57,7 @@ class Cursor:
     setup: Setup
     backend: Backend
     _replica: Replica
+    _limit: StepLimit
 
     def __init__(self, progress: Progress) -> None:
         self.progress = progress
@@ -74,6 +78,7 @@ class Cursor:
             self._vote = SeedVote(backend)
         self.setup, self.backend, self._replica, self._is_attached = setup, backend, replica, True
         self.rule, self.awaited = PartRule(), None
+        self._limit = StepLimit(setup, backend, replica)
         self.audits.cancel()
 
     @property
@@ -89,6 +94,21 @@ class Cursor:
         if self.run_epoch == TRAINING_OVER:
             return True
         return self._is_attached and 0 < self.setup.last_step <= self.progress.step
+
+    @property
+    def is_at_max_steps(self) -> bool:
+        """Whether `--max-steps` has ended the script's own loop in the replica's epoch.
+
+        The replica stays in that epoch whatever loops follow, so that a resume can continue there.
+        """
+        if not (self._is_attached and self.setup.settings.max_steps):
+            return False
+        return self._limit.is_reached and self.progress.step <= self._data_end()
+
+    @property
+    def is_in_untrained_epoch(self) -> bool:
+        """Whether `--max-steps` has left out a part of the script's epoch, or all of it."""
+        return self.is_at_max_steps and (self.epoch > self.progress.epoch or self.progress.step < self._data_end())
 
     @property
     def is_at_sync_step(self) -> bool:
@@ -126,9 +146,14 @@ class Cursor:
                 return dataclasses.replace(
                     self.dummy_window(), index=self.progress.step - self.progress.epoch_start - 1
                 )
+            if assignment is Pending.DUMMY:
+                return self.dummy_window()
+            if assignment is Pending.SCHEDULER_CHECK:
+                return self.scheduler_check()
             if self._is_past_stream(assignment):
                 continue
             if window := self._window(assignment):
+                self._limit.count(window)
                 return self.audits.add_to(window, assignment)
         return None
 
@@ -165,9 +190,16 @@ class Cursor:
                 continue
             if answer.reason is Reason.RESTORED:
                 continue
-            if self.progress.epoch >= self.epoch:
-                break
-            self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
+            if self.progress.epoch < self.epoch and not self.is_at_max_steps:
+                self._advance_epoch(self.progress.epoch + 1, skipped=1)  # The run has gone back to an older replica.
+                continue
+            match AtLimit.END if self.is_behind else self._limit.decide(self.progress.step >= self._data_end()):
+                case AtLimit.END:
+                    break
+                case AtLimit.DUMMY:
+                    return Pending.DUMMY
+                case AtLimit.SCHEDULER_CHECK:
+                    return Pending.SCHEDULER_CHECK
         if may_read and self.is_in_epoch:
             self._catch_up()
         self.is_in_epoch = False
@@ -188,12 +220,16 @@ class Cursor:
             stream.window(progress.step - progress.epoch_start)
 
     def _epoch_end(self) -> int:
-        """Returns the run's first step after the replica's epoch."""
+        """Returns the run's first step after the replica's epoch, or after the training if that ends earlier."""
+        end = self._data_end()
+        return max(0, min(min(end, self._limit.step or end) - self.progress.run_start, ENDLESS))
+
+    def _data_end(self) -> int:
+        """Returns the script's first step after the replica's epoch."""
         if isinstance(self.setup.order, Order):
             self.setup.order.measure(self.progress.epoch)
         has_epochs = self.setup.order or self.setup.own_epoch_steps
-        end = self.progress.epoch_start + self.setup.epoch_steps if has_epochs else ENDLESS
-        return max(0, min(min(end, self.setup.last_step or end) - self.progress.run_start, ENDLESS))
+        return self.progress.epoch_start + self.setup.epoch_steps if has_epochs else ENDLESS
 
     def _apply_rule(self, rule: PartRule) -> None:
         """Rounds the smallest part up to the rule's multiple.
@@ -366,7 +402,17 @@ class Cursor:
             iterations = division.accumulation if expects_all_batches else 1
         self.has_had_window = True
         dummies = [Iteration(batch, 0.0, updates=False) for _ in range(iterations)]
-        return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, dummies)
+        if not self._limit.is_reached:
+            return Window(Kind.DUMMY, self.progress.step, self.epoch, 0, dummies)
+        # Without a loader, the last step has ended before the script's call of its scheduler. The dummy holds that.
+        for schedule in () if self.setup.order else self._replica.schedules:
+            schedule.complete_step()
+        window = Window(Kind.PAST_LIMIT, self.progress.step, self.epoch, 0, dummies)
+        self._limit.count(window)
+        return window
+
+    def scheduler_check(self) -> Window:
+        return dataclasses.replace(self.dummy_window(), kind=Kind.SCHEDULER_CHECK)
 
     def _dummy_batch(self, may_shrink: bool) -> Any:
         """Returns the indices of a dummy's batch, or None without a loader."""
@@ -397,7 +443,7 @@ class Cursor:
         elif is_ahead_of_replica and self.backend.replicates and not self.setup.settings.is_main_now:
             # A script that is ahead must not make the run skip epochs.
             self._advance_epoch(self.progress.epoch + 1, skipped=0)
-        elif epoch > self.progress.epoch:
+        elif epoch > self.progress.epoch and not self.is_at_max_steps:
             self._advance_epoch(epoch, skipped=epoch - 1 - max(self.epoch, self.progress.epoch - 1))
         self.epoch, self.is_in_epoch, self.has_had_window = epoch, True, False
         self.audits.begin_epoch()

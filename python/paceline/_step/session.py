@@ -283,7 +283,7 @@ class Session:
             return self.phase
         if not self.setup.has_all_components:
             self.components.complete()
-        self.setup = self._membership.describe(self.setup, self.components, self.progress.epoch)
+        self.setup = self._membership.describe(self.setup.with_max_steps(), self.components, self.progress.epoch)
         self._update_guard.guard_optimizers()
         replica = self._make_replica()
         backend = self._membership.join(self.setup, replica)
@@ -433,7 +433,7 @@ class Session:
         If the script has not begun to train the open window, `next_window` returns that one again.
         """
         self._join()
-        if self.step and self.step.window.kind not in (Kind.DUMMY, Kind.SCHEDULER_CHECK) and not self.step.has_trained:
+        if self.step and not self.step.window.is_dummy and not self.step.has_trained:
             self._pause(self.step)
         self.end_window()
         return self._open(self._join().new_step(self.cursor.dummy_window(iterations)))
@@ -447,7 +447,7 @@ class Session:
         """
         setup, schedules = self.setup, self.replica.schedules
         may_lag = self.settings.policy and setup.checked_batch and any(schedule.may_lag for schedule in schedules)
-        if not may_lag:
+        if not may_lag or step.window.is_dummy:
             return None
         if not setup.order:
             text = (
@@ -458,8 +458,7 @@ class Session:
         for schedule in schedules:
             schedule.begin_check()
         self._pause(step)
-        check = dataclasses.replace(self.cursor.dummy_window(), kind=Kind.SCHEDULER_CHECK)
-        return self._open(self._join().new_step(check))
+        return self._open(self._join().new_step(self.cursor.scheduler_check()))
 
     def _pause(self, step: Step) -> None:
         for watcher in self._watchers:

@@ -95,6 +95,12 @@ class Setup:
         return bool(self.settings.policy)
 
     @property
+    def ends_with_schedule(self) -> bool:
+        """Whether the script may stop by a count of its own, although its loop runs only some of the steps."""
+        may_count = self.has_own_loop and self.depends_on_iteration_count
+        return may_count and bool(self.settings.policy) and not self.settings.max_steps
+
+    @property
     def must_slice(self) -> bool:
         """Whether the user wants slices as under DDP, even if they change the gradient."""
         return self.settings.split_batches == "on" if self.split_batches is None else self.split_batches
@@ -161,6 +167,11 @@ class Setup:
         order = (OwnDataOrder if self._has_own_data else Order)(loader, limit)
         reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
         return dataclasses.replace(setup, loader=loader, order=order, reader=reader)
+
+    def with_max_steps(self) -> Setup:
+        """A framework keeps its own limit if that is lower, and computes its schedule from its own limit."""
+        limits = filter(None, (self.last_step, self.settings.max_steps))
+        return dataclasses.replace(self, last_step=min(limits, default=0))
 
     def with_own_data(self, batch_size: int) -> Setup:
         return self._with_batching(Batching(batch_size, self.division.accumulation), keeps_iterations=True)

@@ -24,7 +24,7 @@ from paceline._base.backend import ENDLESS
 from paceline._data.division import Iteration
 from paceline._state.components import Components
 from paceline._state.replica import Progress
-from paceline._state.schedule_end import stated_end
+from paceline._state.schedule_end import training_length
 from paceline._step.cursor import Cursor
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -279,6 +279,7 @@ class Recorder:
         )
         name, used, total = _device(next(parameters, torch.empty(0)).device)
         steps, epoch_steps = self._lengths()
+        steps = min(filter(None, (steps, self._session.setup.settings.max_steps)), default=0)
         first = (
             max(0, self._offset + progress.run_start // max(1, progress.period))
             if self._offset
@@ -292,7 +293,8 @@ class Recorder:
         """Returns the optimizer steps of the training and of an epoch. Each is 0 if it is unknown."""
         session = self._session
         progress, steps, period = session.progress, session.setup.epoch_steps, session.progress.period
-        if session.setup.last_step:  # A framework steps its optimizer in each step of the run.
+        # A framework steps its optimizer in each step of the run.
+        if session.setup.last_step and not session.setup.has_own_loop:
             return session.setup.last_step, 0 if session.setup.epoch_batches >= ENDLESS else steps
         if not period:  # Only the first update shows whether the script accumulates gradients.
             return 0, 0
@@ -313,7 +315,7 @@ class Recorder:
         updates = self._session.progress.updates
         for scheduler in () if self._session.setup.run_batching else self._session.components.schedulers:
             follows_steps = updates > 2 and getattr(scheduler, "last_epoch", 0) in (updates - 1, updates)
-            total = stated_end(scheduler)
+            total = training_length(scheduler)
             if follows_steps and total and updates <= total:
                 return total
         return 0

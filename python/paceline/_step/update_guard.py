@@ -205,7 +205,8 @@ class UpdateGuard:
     def _holds_schedulers(self) -> bool:
         session = self._session
         if session.step is None:
-            return session.cursor.epoch < session.progress.epoch  # The replica has passed the end of this epoch.
+            # The replica has passed the end of this epoch, or will not reach it.
+            return session.cursor.epoch < session.progress.epoch or session.cursor.is_in_untrained_epoch
         # The optimizer has ended the window that the call belongs to.
         if session.setup.order is None and session.step.window.assignment:
             return False

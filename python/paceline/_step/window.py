@@ -28,6 +28,7 @@ class Kind(enum.Enum):
     CALIBRATION = enum.auto()  # A dry run that runs like a real window, and measures only its time.
     SCHEDULER_CHECK = enum.auto()  # A dummy that shows whether the script calls its scheduler in each step.
     DUMMY = enum.auto()  # Batches for a script that expects some, although the run has no samples for it.
+    PAST_LIMIT = enum.auto()  # A dummy after the last step. The loop counts it, because it may wait for its own limit.
 
 
 class Traits(NamedTuple):
@@ -52,6 +53,7 @@ _TRAITS = {
     Kind.CALIBRATION:     Traits(False,    False,  False,   False,  True,     True),
     Kind.SCHEDULER_CHECK: Traits(False,    False,  False,   False,  False,    True),
     Kind.DUMMY:           Traits(False,    False,  False,   False,  False,    False),
+    Kind.PAST_LIMIT:      Traits(False,    False,  False,   False,  False,    True),
 }
 # fmt: on
 
@@ -112,6 +114,10 @@ class Window:
     @property
     def is_dry_run(self) -> bool:
         return self.kind in (Kind.DRY_READING, Kind.CALIBRATION)
+
+    @property
+    def is_dummy(self) -> bool:
+        return not (self.traits.assigned or self.traits.measures)
 
     @functools.cached_property
     def weight(self) -> float:
