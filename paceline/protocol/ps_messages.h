@@ -311,7 +311,9 @@ struct Push {
   // One entry for each parameter group. If empty, the server uses those of Configure.
   std::vector<Hyperparameters> hyperparameters;
   std::uint64_t failed = 0;  // Further samples that were used and gave no result.
-  double norm = 0;           // Over all shards, without buffers. 0 under a code.
+  // Norm over all shards, before compression. It covers the gradient without its buffers, or under
+  // a code the whole payloads.
+  double norm = 0;
   Reduction reduction = {};
   CompressionSpec compression = {};  // Encoding of the payload.
   bool operator==(const Push&) const = default;
@@ -337,6 +339,14 @@ struct PushRefused {
   PushId push;
   std::string why;
   bool operator==(const PushRefused&) const = default;
+};
+// A server tells the coordinator that a Push or an Extension has corrupt values. The server keeps
+// nothing of it. If this message is lost, the worker sends its payload again and causes another
+// one.
+struct PushCorrupt {
+  PushId push;
+  std::string why;
+  bool operator==(const PushCorrupt&) const = default;
 };
 // The coordinator tells a worker that this push will never be applied.
 struct Dropped {
@@ -507,6 +517,7 @@ struct Extend {
 // A worker answers Extend. The payload holds the requested floats.
 struct Extension {
   PushId push;
+  double norm = 0;  // Norm of the payload.
   bool operator==(const Extension&) const = default;
 };
 

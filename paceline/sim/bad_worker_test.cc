@@ -71,6 +71,75 @@ TEST(BadWorker, TheMainScriptStaysButItsGarbageIsLeftOut) {
   EXPECT_TRUE(result.stats.failures.empty());
 }
 
+// Returns a run for each kind of push. All workers but the first are on other hosts.
+std::vector<TestScenario> all_encodings() {
+  std::vector<TestScenario> all;
+  const auto add = [&](const char* policy, const char* code, Compression compression) {
+    TestScenario& scenario = all.emplace_back(plain(policy));
+    scenario.run.code = code;
+    scenario.run.compression = compression;
+    scenario.run.samples = 640;
+    scenario.hosts = {{}, {}, {}, {}};
+    scenario.run.quorum.machines = 4;
+    scenario.speeds = {
+        {.step = milliseconds(60)}, {.step = milliseconds(30)}, {.step = milliseconds(60)}};
+    scenario.tensors = {{24, 20}, {20, 16}};
+    scenario.parameter_count = 800;
+  };
+  using enum Compression;
+  for (const Compression compression : {Float32, Int8, Int4, LowRank}) {
+    add("bsp", "", compression);
+    add("elastic_bsp:6", "", compression);
+    add("bsp", "frc:s=1", compression);
+  }
+  for (const char* code : {"uncoded", "ye_abbe:s=1,d=3", "lowrank", "lowrank(frc:s=1)"})
+    add("bsp", code, Float32);
+  return all;
+}
+
+TEST(BadWorker, IsNamedAndRemovedIfItsPayloadsAreCorrupt) {
+  for (TestScenario scenario : all_encodings()) {
+    for (const float factor : {1e12F, std::numeric_limits<float>::quiet_NaN()}) {
+      SCOPED_TRACE(cat(describe(scenario), ", ", factor));
+      scenario.bad_worker = {{1}, 3, 1'000'000, factor, true};
+      const SimResult result = run_well(scenario);
+      EXPECT_EQ(result.stats.samples.applied, scenario.run.samples);
+      ASSERT_EQ(result.stats.alerts.size(), 3U);
+      EXPECT_THAT(result.stats.alerts[0].text, ::testing::ContainsRegex("worker 1.* corrupt push"));
+      ASSERT_FALSE(result.stats.failures.empty());
+      EXPECT_EQ(result.stats.failures[0].cause, core::FailureCause::Outlier);
+    }
+  }
+}
+
+// A quadratic of two matrices, whose gradients have full rank.
+class Matrices final : public core::GradientSource {
+ public:
+  std::uint64_t parameter_count() const override { return 800; }
+  std::vector<Tensor> tensors() const override { return {{"a", {24, 20}}, {"b", {20, 16}}}; }
+  void initial_parameters(std::span<float> all) override { quadratic_.initial_parameters(all); }
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override {
+    return quadratic_.gradient(task);
+  }
+
+ private:
+  Quadratic quadratic_{800};
+};
+
+// The gradients grow until they overflow.
+TEST(BadWorker, NobodyIsBlamedForDivergence) {
+  for (TestScenario scenario : all_encodings()) {
+    SCOPED_TRACE(describe(scenario));
+    scenario.run.samples = 100'000;
+    scenario.run.lr = 10;
+    Matrices source;
+    const SimResult result = simulate(Scenario(scenario), {.source = &source});
+    EXPECT_THAT(result.error, ::testing::HasSubstr("diverged"));
+    for (const core::Alert& alert : result.stats.alerts)
+      EXPECT_THAT(alert.text, ::testing::Not(::testing::HasSubstr("corrupt push")));
+  }
+}
+
 // One sample has a huge gradient on every worker.
 class Spiky final : public core::GradientSource {
  public:

@@ -67,7 +67,7 @@ PACELINE_STRUCT(Fault, kind, node, step, at, restart_after, length, peer)
 PACELINE_STRUCT(HostSpec, workers, is_reachable, joins, link, reboot_of, partitions)
 PACELINE_STRUCT(HostCut, from, to, begin, end)
 PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
-PACELINE_STRUCT(BadWorker, worker, from, steps, factor)
+PACELINE_STRUCT(BadWorker, worker, from, steps, factor, hits_payloads)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, timeout, epochs, max_steps, breaks_after, optimizer, lr,
                 positions)
 PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size,

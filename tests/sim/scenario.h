@@ -52,6 +52,9 @@ struct BadWorker {
   Step from = 0;
   Step steps = 1;
   float factor = 1e12F;
+  // The gradients are right, but the encoded payloads for server 0 are overwritten. The bytes are
+  // those of NaN if `factor` is NaN, and otherwise those of a huge number.
+  bool hits_payloads = false;
 };
 
 // The workers are scripts (ps/script.h) that behave like this.

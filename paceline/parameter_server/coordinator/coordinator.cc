@@ -425,12 +425,22 @@ void Coordinator::tick() {
   }
   watch_partitions();
   if (code_watch_ && !training_->ending()) {
-    if (const auto regroup = code_watch_->tick(training_->expects_push(), stats().version))
-      return finish(*regroup);
+    if (const auto stop = code_watch_->tick(training_->expects_push(), stats().version))
+      regroup(*stop);
   }
   advance();
   if (is_finished_) return;
   if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
+}
+
+// The next coordinator knows no strikes. A banned main worker would block its code too, without
+// end.
+void Coordinator::regroup(const Stop& stop) {
+  const WorkerId main = roster_.machines().main();
+  if (training_->expects_push() || !training_->quarantine().holds_back(main)) return finish(stop);
+  end({ExitCode::Failed,
+       cat("the gradient code needs ", name_of(stats(), main),
+           ", and its gradients are corrupt; resume the run on another machine")});
 }
 
 void Coordinator::watch_partitions() {
@@ -549,6 +559,13 @@ void Coordinator::from_server(std::uint32_t server, const protocol::Held& held) 
   log_.done(server, held.decided, held.repeated);
   if (!training_) return recovery()->take(server, held);
   if (training_->take(server, held)) detector_.forgive(held.push.worker);
+}
+
+// The strike ends the worker's incarnation, so the reports of other servers do not count again.
+void Coordinator::from_server(std::uint32_t, const protocol::PushCorrupt& corrupt) {
+  const PushId& push = corrupt.push;
+  if (training_ && !training_->ending() && roster_.is_current(push.worker, push.incarnation))
+    training_->quarantine().reject(push.worker, corrupt.why);
 }
 
 void Coordinator::from_server(std::uint32_t, const protocol::Decide& decide) {

@@ -67,6 +67,7 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::Register& message);
   void from_server(std::uint32_t server, const protocol::Initialised&);
   void from_server(std::uint32_t server, const protocol::Held& held);
+  void from_server(std::uint32_t server, const protocol::PushCorrupt& corrupt);
   void from_server(std::uint32_t server, const protocol::Decide& decide);
   void from_server(std::uint32_t server, const protocol::Decided& decided);
   void from_server(std::uint32_t server, const protocol::ShardNorms& norms);
@@ -95,6 +96,7 @@ class Coordinator {
   Recovery* recovery() { return startup_ ? &startup_->recovery() : nullptr; }
   void tick();
   void watch_partitions();
+  void regroup(const Stop& stop);
   void remove_silent();
   void worker_died(WorkerId worker, const ProcessDied& died);
   void end_if_no_worker_is_left();

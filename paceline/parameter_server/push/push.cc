@@ -1,6 +1,7 @@
 #include "paceline/parameter_server/push/push.h"
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 #include <iterator>
 #include <limits>
@@ -11,6 +12,7 @@
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::core::ps {
@@ -50,15 +52,16 @@ class PlainEncoder final : public GradientEncoder {
     auto result = trainer.compute_gradient(
         {seed_, compute.begin, compute.count, cancelled, on_final, &computed.failed_loss},
         views_of(compute.parameters), gradient);
-    if (!result) {
-      computed.problem = to_string(result.error());
+    const Result<double> norm =
+        result.and_then([&](const BatchResult&) { return checked_norm(computed.parts); });
+    if (!norm) {
+      computed.problem = to_string(norm.error());
       for (PushPart& part : computed.parts) part = {};
       return computed;
     }
     computed.loss = result->loss;
     computed.samples = compute.count;
-    computed.norm =
-        norm_of(std::vector<std::span<const float>>(gradient.begin(), gradient.end()), tensors_);
+    computed.norm = *norm;
     computed.took = result->took;
     computed.hyperparameters = std::move(result->hyperparameters);
     computed.reduction = result->reduction;
@@ -67,6 +70,19 @@ class PlainEncoder final : public GradientEncoder {
   }
 
  private:
+  // A script has checked its gradient in its own type, which may have a wider range. The servers
+  // would take an overflow of float32 for a fault of this machine.
+  Result<double> checked_norm(std::span<const PushPart> parts) const {
+    std::vector<std::span<const float>> gradient;
+    for (const PushPart& part : parts) gradient.push_back(floats(part.payload));
+    const double norm = norm_of(gradient, tensors_);
+    if (norm < double{std::numeric_limits<float>::max()} ||
+        std::ranges::all_of(gradient, is_finite))
+      return norm;
+    return fail(Code::InvalidArgument, "the gradient is not finite in float32",
+                "if training has diverged, lower the learning rate");
+  }
+
   BufferPool& pool_;
   std::uint64_t seed_;
   std::vector<Tensor> tensors_;
@@ -193,6 +209,7 @@ MoreComputed carry_out(const ComputeMore& more) {
     const auto payload = more.encoder->more(more.server, more.question);
     if (payload) {
       computed.payload = *payload;
+      computed.answer.norm = norm_of_payloads(std::array{PushPart{*payload}});
     } else {
       computed.error = to_string(payload.error());
     }

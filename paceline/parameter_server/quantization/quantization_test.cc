@@ -40,7 +40,7 @@ struct Quantization : ::testing::Test, Trainer {
     return BatchResult{};
   }
 
-  // Returns the gradient as the server decodes it.
+  // Returns the gradient as the server decodes it. It is empty if the worker sends none.
   std::vector<float> push(Compression type = Compression::Int4, bool has_feedback = true) {
     const Compute compute{
         .count = 1,
@@ -133,7 +133,7 @@ TEST_F(Quantization, NeitherASpikeNorANaNReachesTheNextPush) {
   const std::vector<float> usual = values;
   for (const float factor : {1e6F, NAN}) {
     for (float& value : values) value *= factor;
-    EXPECT_EQ(std::isnan(push().back()), std::isnan(factor));
+    EXPECT_EQ(push().empty(), std::isnan(factor));
     values = usual;
     EXPECT_THAT(push(), Pointwise(FloatNear(0.15F), usual));
   }

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::core::ps {
@@ -160,11 +161,15 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   }
   // The server ignores a push of another incarnation, or of a step that it never released.
   if (push != push_of(*worker->released)) return;
-  worker->last_come = push;
+  const std::optional<PushId> earlier = std::exchange(worker->last_come, push);
   if (worker->is_decided(push)) return;  // It was cancelled while it was in flight.
   const auto decoded = decode_push(message.compression, encoded, configure_.parts, pool_);
   if (!decoded) return out_.send(from, protocol::PushRefused{push, to_string(decoded.error())});
   const Payload& payload = *decoded;
+  if (report_if_corrupt(push, payload, message.norm)) {
+    worker->last_come = earlier;  // The server checks a repetition again.
+    return;
+  }
   Status fits = shard_.check(message.hyperparameters);
   if (fits) fits = merger_->check(message, payload, version_);
   if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
@@ -173,6 +178,15 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   ++held_count_;
   unreported_.push_back(push);
   follow();
+}
+
+// Returns true if the values are corrupt.
+bool Server::report_if_corrupt(const PushId& push, const Payload& payload, double stated_norm) {
+  std::span<const ShardPart> parts = configure_.parts;
+  if (!configure_.coding.spec.empty()) parts = {};  // A code word has another layout.
+  const Status intact = check_values(floats(payload), parts, stated_norm);
+  if (!intact) out_.send(kCoordinator, protocol::PushCorrupt{push, intact.error().what});
+  return !intact;
 }
 
 // Lets the merger act, and reports the new pushes unless the merger holds them back.
@@ -221,6 +235,7 @@ void Server::take(NodeId from, const protocol::PushQuery& query) {
 
 void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
   if (from != worker_node(extension.push.worker) || !initialised_) return;
+  if (report_if_corrupt(extension.push, payload, extension.norm)) return;
   if (const Status taken = merger_->take(view(), extension, payload); !taken) {
     out_.log(Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
   }

@@ -42,7 +42,9 @@ struct ServerOptions {
 //   (3) the server holds a push only if it sent the parameters of that step. So it holds at most
 //       one push for each step that the coordinator has begun and not decided;
 //   (4) parameters that were sent never change;
-//   (5) after a Lead, the server ignores every coordinator of an earlier term.
+//   (5) after a Lead, the server ignores every coordinator of an earlier term;
+//   (6) the server holds no push with corrupt values (push/integrity.h). Such a push is never
+//       complete, so no shard applies it.
 // Memory (invariant 9): the shard, the optimizer's state, one snapshot, the held pushes and the
 // views of quantized pulls. While a checkpoint is in flight, the shard and the state exist twice.
 class Server {
@@ -86,6 +88,7 @@ class Server {
   std::vector<HeldPush*> held_in_order();
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
   void forget(const PushId& push);
+  bool report_if_corrupt(const PushId& push, const Payload& payload, double stated_norm);
   void measure(const protocol::Decide& decide);
   bool carry_out(const protocol::Decide& decide);
   bool recode(const protocol::Coding& coding);

@@ -1,5 +1,7 @@
 #include "paceline/parameter_server/server/server.h"
 
+#include <cmath>
+
 #include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps {
@@ -142,6 +144,17 @@ TEST_F(ServerTest, HoldsNothingElse) {
   const auto refused = sent<protocol::PushRefused>(give(id(0, 0), {1, 2, 3}));
   ASSERT_THAT(refused, SizeIs(1));
   EXPECT_THAT(refused[0].why, HasSubstr("12 bytes, this shard wants 8"));
+}
+
+// The first report may be lost, or go to a coordinator that is still starting.
+TEST_F(ServerTest, ReportsACorruptPushEachTimeAndDoesNotHoldIt) {
+  begin({id(0, 0)});
+  for (const float value : {NAN, INFINITY, 3e38F, 1e3F})
+    EXPECT_THAT(sent<protocol::PushCorrupt>(give(id(0, 0), {1, value})), SizeIs(1)) << value;
+  EXPECT_EQ(server_.held(), 0U);
+  const protocol::Push honest{.push = id(0, 0), .samples = 8, .norm = 1e19};
+  step(from(worker_node({0}), honest, payload_of({1, 3e19F})));
+  EXPECT_EQ(server_.held(), 1U) << "its square overflows, but the worker has stated such a norm";
 }
 
 TEST_F(ServerTest, APushThatComesAgainIsCountedAndOneThatComesTooLateIsNot) {

@@ -1,4 +1,5 @@
 #include <algorithm>
+#include <cmath>
 #include <functional>
 #include <set>
 
@@ -252,6 +253,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     TestProcess& process = processes_[pid];
     if (auto* send = std::get_if<core::Send>(&output)) {
       fail(audit_.see_send(pid, *send));
+      if (is_bad_now(pid) && test_.bad_worker->hits_payloads) overwrite_payload(*send);
       if (auto* pong = std::get_if<protocol::Pong>(&send->message); pong && process.hang) {
         const auto lasted = static_cast<std::uint64_t>((world_.now() - process.hung_since).count());
         pong->activity = {protocol::ScriptActivity::Kind::Loading, lasted, lasted, 1};
@@ -262,7 +264,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     } else if (const auto* record = std::get_if<core::Record>(&output)) {
       if (is_decision(pid, *record)) see_decision(record->line);
     } else if (const auto* save = std::get_if<core::Save>(&output)) {
-      see_checkpoint(save->checkpoint);
+      if (save->when != core::Save::When::Best) see_checkpoint(save->checkpoint);
     } else if (const auto* cancel = std::get_if<core::Cancel>(&output);
                cancel && process.is_blocked) {
       // A script that has ended notices nothing. Another one stops waiting for its lease.
@@ -286,14 +288,28 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     }
   }
 
+  bool is_bad_now(Pid pid) {
+    const std::optional<BadWorker>& bad = test_.bad_worker;
+    if (!bad || node_of(pid) != worker_node(bad->worker)) return false;
+    const Step made = batches_begun(bad->worker.value);
+    return made > bad->from && made - bad->from <= bad->steps;
+  }
+
+  // The audit has seen the true payload. So it notices if any shard applies this one.
+  void overwrite_payload(core::Send& send) {
+    const bool is_gradient = std::holds_alternative<protocol::Push>(send.message) ||
+                             std::holds_alternative<protocol::Extension>(send.message);
+    if (!is_gradient || !send.payload || send.to != server_node(0)) return;
+    const MutablePayload garbage = pool_.take(size_of(send.payload));
+    std::ranges::fill(garbage->bytes(),
+                      std::isnan(test_.bad_worker->factor) ? std::byte{0xFF} : std::byte{0x70});
+    send.payload = garbage;
+  }
+
   core::GradientComputed compute_gradient(Pid pid) override {
     TestProcess& process = processes_[pid];
-    if (const std::optional<BadWorker>& bad = test_.bad_worker) {
-      const Step made = batches_begun(process.node.index);
-      const bool is_bad = process.node == worker_node(bad->worker) && made > bad->from &&
-                          made - bad->from <= bad->steps;
-      scaled_.set_factor(is_bad ? bad->factor : 1);
-    }
+    const bool is_scaled = is_bad_now(pid) && !test_.bad_worker->hits_payloads;
+    scaled_.set_factor(is_scaled ? test_.bad_worker->factor : 1);
     core::GradientComputed computed = Cluster::compute_gradient(pid);
     check_holdings(pid, scaled_.take_samples(), computed.error);
     if (!computed.parts.empty()) process.made = computed;

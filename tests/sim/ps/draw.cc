@@ -354,20 +354,24 @@ class Drawer {
   TestScenario scenario_;
 };
 
-// The guard needs a second opinion, so the other workers stay in the run.
+// The guard needs a second opinion, so the other workers stay in the run. Under a code, the run
+// finds only corrupt payloads.
 void draw_bad_worker(TestScenario& scenario) {
   Rng rng = Rng(scenario.seed).stream("bad worker");
   const auto hits_a_worker = [](const Fault& fault) { return fault.node.role == Role::Worker; };
-  if (!scenario.run.code.empty() || scenario.run.workers < 2 || !scenario.cuts.empty() ||
+  if (scenario.run.workers < 2 || !scenario.cuts.empty() ||
       std::ranges::any_of(scenario.faults, hits_a_worker) || rng.chance(1, 2)) {
     return;
   }
   scenario.bad_worker = {.worker = {static_cast<std::uint32_t>(rng.below(scenario.run.workers))},
                          .from = rng.below(20),
                          .steps = rng.chance(1, 3) ? Step{1} : Step{1'000'000}};
-  if (rng.chance(2, 3)) return;
+  const bool is_nan = !rng.chance(2, 3);
+  scenario.bad_worker->hits_payloads = !scenario.run.code.empty() || rng.chance(1, 4);
+  if (!is_nan) return;
   scenario.bad_worker->factor = std::numeric_limits<float>::quiet_NaN();
-  scenario.may_fail = true;  // Too many pushes in a row may have no gradient.
+  // Too many pushes in a row may have no gradient.
+  if (!scenario.bad_worker->hits_payloads) scenario.may_fail = true;
 }
 
 }  // namespace

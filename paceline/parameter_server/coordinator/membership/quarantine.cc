@@ -4,6 +4,7 @@
 #include <array>
 #include <cmath>
 
+#include "paceline/base/text.h"
 #include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 
 namespace paceline::core::ps {
@@ -64,6 +65,13 @@ std::optional<WorkerId> Quarantine::find_outlier(std::span<const PendingPush> pu
   if (!is_first && !is_alone) return guard_.screen(kMeasure, norms);
   guard_.learn(kMeasure, norms);
   return std::nullopt;
+}
+
+void Quarantine::reject(WorkerId worker, const std::string& why) {
+  guard_.record_strike(worker, AlertKind::Outlier,
+                       cat("has sent a corrupt push: ", why, ". The servers rejected it"));
+  if (is_main(worker) && guard_.is_banned(worker)) main_waits_in_ = ledger_.samples();
+  expelled_.push_back(worker);
 }
 
 void Quarantine::settled(std::span<const PendingPush> pushes) {

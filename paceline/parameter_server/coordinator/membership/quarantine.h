@@ -4,6 +4,7 @@
 #include <map>
 #include <optional>
 #include <span>
+#include <string>
 #include <utility>
 #include <vector>
 
@@ -33,6 +34,8 @@ class Quarantine {
 
   // Takes the pushes of one update. Moves those that must be left out to the result.
   std::vector<PendingPush> screen(std::vector<PendingPush>& pushes);
+  // A server has found corrupt values in a push of this worker. It gets a strike at once.
+  void reject(WorkerId worker, const std::string& why);
   // The ledger has settled these pushes.
   void settled(std::span<const PendingPush> pushes);
   // No worker trains, so nobody may be held back. False: only a banned worker is left.

@@ -9,6 +9,7 @@
 #include "paceline/base/text.h"
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
 
 namespace paceline::core::ps::coded {
@@ -38,6 +39,7 @@ class CodeWordEncoder final : public GradientEncoder {
       }
       computed.parts.push_back({word});
     }
+    computed.norm = norm_of_payloads(computed.parts);
     partitions_.forget();
     return computed;
   }

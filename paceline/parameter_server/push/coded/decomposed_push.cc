@@ -7,6 +7,7 @@
 #include "paceline/algo/coding/encode.h"
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/coded/shard_sum.h"
+#include "paceline/parameter_server/push/integrity.h"
 
 namespace paceline::core::ps::coded {
 namespace {
@@ -31,6 +32,7 @@ class DecompositionEncoder final : public GradientEncoder {
         computed.error = to_string(payload.error());
       }
     }
+    computed.norm = norm_of_payloads(computed.parts);
     partitions_.forget();
     return computed;
   }

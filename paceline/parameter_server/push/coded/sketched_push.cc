@@ -9,6 +9,7 @@
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/coded/shard_sum.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/parameter_server/push/integrity.h"
 
 namespace paceline::core::ps::coded {
 namespace {
@@ -61,6 +62,7 @@ class SketchEncoder final : public GradientEncoder {
       }
       computed.parts.push_back({*payload, hash_of(head.ranks, head.version)});
     }
+    computed.norm = norm_of_payloads(computed.parts);
     return computed;
   }
 

@@ -78,7 +78,11 @@ class SketchedPushTest : public ::testing::Test {
   static PushId id(std::uint32_t worker) { return {{worker}, worker + 1, 0}; }
   Outputs give(std::uint32_t worker, std::optional<PushId> as = {}) {
     const PushPart& part = computed_[worker].parts.at(0);
-    return step(from(worker_node({worker}), protocol::Push{as.value_or(id(worker)), 2, part.mixing},
+    return step(from(worker_node({worker}),
+                     protocol::Push{.push = as.value_or(id(worker)),
+                                    .samples = 2,
+                                    .mixing = part.mixing,
+                                    .norm = computed_[worker].norm},
                      part.payload));
   }
   Outputs extend(const protocol::Extend& asked) {
@@ -105,6 +109,16 @@ class SketchedPushTest : public ::testing::Test {
   std::vector<std::shared_ptr<GradientEncoder>> encoders_;
   std::vector<GradientComputed> computed_;
 };
+
+TEST_F(SketchedPushTest, ACorruptAnswerDoesNotCount) {
+  const auto asked = open();
+  extend(asked[0]);
+  const auto more = carry_out(ComputeMore{0, asked[1], encoders_[1]});
+  const std::vector<float> garbage(floats(more.payload).size(), 1e30F);
+  const Outputs outputs = step(from(worker_node({1}), more.answer, payload_of(garbage)));
+  EXPECT_THAT(sent<protocol::PushCorrupt>(outputs), SizeIs(1));
+  EXPECT_THAT(sent<protocol::Held>(extend(asked[1])), SizeIs(1));
+}
 
 TEST_F(SketchedPushTest, TheCoordinatorHearsOfTheLastPushOnceTheSumIsThere) {
   EXPECT_THAT(sent<protocol::Held>(give(0)), SizeIs(1));

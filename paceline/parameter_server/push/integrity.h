@@ -1,0 +1,26 @@
+#pragma once
+
+#include <span>
+
+#include "paceline/base/result.h"
+#include "paceline/base/tensor.h"
+#include "paceline/core/io.h"
+
+// A worker checks its gradient before it encodes it, but bad memory can change the bytes after
+// that. So each server checks the values that it has decoded.
+//
+// A healthy worker passes this check even if training diverges. It sends no gradient that is not
+// finite, and it states the true norm of a huge one. A push that fails is therefore the fault of
+// its sender, and no other worker needs to confirm that (ADR 16).
+namespace paceline::core::ps {
+
+// Returns the norm that a worker states for float32 payloads under a code. It is always finite.
+double norm_of_payloads(std::span<const PushPart> parts);
+
+// Returns Code::Corruption if a value is not finite, or if the values are far larger than
+// `stated_norm`. That norm leaves out the `parts` that are not trained. Without parts, it covers
+// all values. The check reads the values once.
+Status check_values(std::span<const float> values, std::span<const ShardPart> parts,
+                    double stated_norm);
+
+}  // namespace paceline::core::ps
