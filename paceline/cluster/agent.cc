@@ -223,7 +223,7 @@ void Agent::Impl::on(const Asked& asked) {
 
 void Agent::Impl::on(const CheckpointFetched& fetched) {
   copier_.take(fetched);
-  if (lead_) lead_->planner.checkpoints().take(fetched);
+  if (lead_) lead_->planner.take(fetched);
   plan_soon();
 }
 

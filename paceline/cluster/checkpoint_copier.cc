@@ -1,5 +1,6 @@
 #include "paceline/cluster/checkpoint_copier.h"
 
+#include <algorithm>
 #include <tuple>
 #include <utility>
 
@@ -25,38 +26,55 @@ std::optional<HostId> copy_holder(const ClusterMap& map) {
 void CheckpointCopier::match(const ClusterMap& map) {
   if (fetch_ && fetch_->from != map.leader) {
     fetch_.reset();
-    tried_ = 0;
+    tried_ = {};
   }
   const Host* const leader = map.find(map.leader);
   if (fetch_ || map.stopping || leader == nullptr) return;
-  const std::uint64_t newest = offered_checkpoint(*leader).optimizer;
-  if (newest <= saved_.optimizer || newest == tried_) return;
-  if (copy_holder(map) != parts_.self || !parts_.turn.has_come(retry_at_)) return;
-  tried_ = newest;
-  fetch_ = {.from = map.leader, .asked = parts_.turn.now};
+  const SavedProgress offered = offered_checkpoint(*leader);
+  const std::optional<ModelPart> part = next_part(offered);
+  if (!part || copy_holder(map) != parts_.self || !parts_.turn.has_come(retry_at_)) return;
+  if (part == ModelPart::BestModel) {
+    tried_.best_loss = offered.best_loss;
+  } else {
+    tried_.optimizer = offered.optimizer;
+  }
+  last_part_ = *part;
+  fetch_ = {.from = map.leader, .part = *part, .asked = parts_.turn.now};
   parts_.turn.emit(*fetch_);
+}
+
+// The parts take turns, because on a slow link both may always be out of date.
+std::optional<ModelPart> CheckpointCopier::next_part(const SavedProgress& offered) const {
+  const bool wants_checkpoint =
+      offered.optimizer > saved_.optimizer && offered.optimizer != tried_.optimizer;
+  const bool wants_best = offered.has_better_model(saved_) && offered.best_loss != tried_.best_loss;
+  if (wants_best && (!wants_checkpoint || last_part_ != ModelPart::BestModel))
+    return ModelPart::BestModel;
+  return wants_checkpoint ? std::optional(ModelPart::Optimizer) : std::nullopt;
 }
 
 void CheckpointCopier::take(const CheckpointFetched& fetched) {
   if (fetch_ != fetched.fetch) return;
   fetch_.reset();
+  const ModelPart part = fetched.fetch.part;
   if (fetched.progress) {
-    problem_.reset();
+    problems_.erase(part);
     return note(*fetched.progress);
   }
   const Error& error = fetched.progress.error();
   if (error.code == Code::Unavailable) {
-    tried_ = 0;
+    tried_ = {};
     retry_at_ = parts_.turn.now + parts_.options.lost_after;
-  } else if (std::exchange(problem_, error.code) != error.code) {
-    parts_.turn.notify(
-        cat("this machine has no copy of the run's newest checkpoint: ", to_string(error)));
+  } else if (std::exchange(problems_[part], error.code) != error.code) {
+    const char* const what = part == ModelPart::BestModel ? "best model" : "newest checkpoint";
+    parts_.turn.notify(cat("this machine has no copy of the run's ", what, ": ", to_string(error)));
   }
 }
 
 void CheckpointCopier::add_to(HostReport& report) const {
   report.checkpoint = saved_;
-  report.is_disk_full = problem_ == Code::Refused;
+  report.is_disk_full =
+      std::ranges::any_of(problems_, [](const auto& each) { return each.second == Code::Refused; });
 }
 
 }  // namespace paceline::core::agent

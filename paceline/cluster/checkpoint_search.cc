@@ -12,12 +12,16 @@ void CheckpointSearch::take(const CheckpointFetched& fetched) {
   if (fetching_ == fetched.fetch) fetched_ = fetched;
 }
 
+void CheckpointSearch::abandon_fetch() {
+  if (!fetched_) fetching_.reset();
+}
+
 bool CheckpointSearch::advance(ClusterMap& map, const RunStats* stats) {
   const SavedProgress& own = map.find(parts_.self)->offer.checkpoint;
   const SavedProgress before = own;
   list_checkpoints(map);
   // A worker of this host has ended, and has left its weights after the coordinator read the disk.
-  const bool is_unread = own != before && (!stats || own.exceeds(stats->checkpoints.newest));
+  const bool is_unread = own.exceeds(before) && (!stats || own.exceeds(stats->checkpoints.newest));
   if (is_unread && map.stage == Stage::Restoring && parts_.children.living(kCoordinator))
     return true;
   if (stats == nullptr) return false;
@@ -149,7 +153,7 @@ void CheckpointSearch::search(ClusterMap& map, const SavedProgress& beyond, Dura
 void CheckpointSearch::give_up(const ClusterMap& map, Host& host, const std::string& why) {
   parts_.turn.notify(
       cat("the run goes on without the checkpoint of ", name_of(map, host.id), ": ", why));
-  host.offer.checkpoint = {};
+  host.offer.checkpoint.forget_checkpoints();
   waits_.erase(host.id);
 }
 

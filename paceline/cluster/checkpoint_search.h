@@ -22,6 +22,7 @@ class CheckpointSearch {
   CheckpointSearch(Parts parts, const Reports& reports) : parts_(parts), reports_(reports) {}
 
   void take(const CheckpointFetched& fetched);
+  void abandon_fetch();  // Another FetchCheckpoint has ended the one that was under way.
   // `stats` are those of this host's coordinator, or null. Returns true if this host has got a
   // newer checkpoint, so the run needs a new coordinator.
   bool advance(ClusterMap& map, const RunStats* stats);

@@ -1,6 +1,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
+#include "paceline/cluster/best_model_search.h"
 #include "paceline/core/machines.h"
 #include "tests/fixtures/cluster/testing.h"
 
@@ -126,6 +127,44 @@ TEST(CheckpointCopier, OneOtherHostCopiesEachCheckpointUntilItsDiskIsFull) {
     EXPECT_THAT(rig.hosts[1].screen, HasSubstr("the disk is full"));
     EXPECT_EQ(rig.hosts[2].fetches.size(), 1U);
   }
+}
+
+TEST(CheckpointCopier, CopiesCheckpointsAndBestModelsInTurn) {
+  Rig rig({}, 2);
+  rig.trains = true;
+  const std::vector<FetchCheckpoint>& fetches = rig.hosts[1].fetches;
+  for (std::uint64_t turn = 1; turn <= 4; ++turn) {
+    rig.stats.checkpoints.newest = {turn, turn, 1 / static_cast<double>(turn)};
+    rig.run(3s);
+    EXPECT_EQ(fetches.at(turn - 1).part, turn % 2 ? ModelPart::BestModel : ModelPart::Optimizer);
+    rig.give(1, CheckpointFetched{fetches.at(turn - 1)});
+  }
+}
+
+// The lost leader has the best model. A host that cannot lead has an older one.
+TEST(BestModelSearch, HoldsTheCoordinatorBackForALimitedTime) {
+  Rig rig({}, 3);
+  Offer offer = Rig::offer("secondary");
+  offer.is_secondary = true;
+  offer.checkpoint.best_loss = 0.5;
+  const HostId holder = rig.join(0, offer);
+  rig.trains = true;
+  rig.stats.checkpoints.newest.best_loss = 0.1;
+  rig.run(3s);
+  rig.hosts[0].is_off = true;
+  rig.trains = false;
+  rig.run(10s);
+  const HostId leader = rig.map(1).leader;
+  for (int attempt = 0; attempt < 3; ++attempt) {
+    ASSERT_EQ(rig.find(leader, kCoordinator), nullptr);
+    const FetchCheckpoint fetch = rig.hosts[leader].fetches.back();
+    EXPECT_EQ(fetch.from, holder);
+    rig.give(leader, CheckpointFetched{fetch, fail(Code::Unavailable, "it is busy")});
+    rig.run(5s);
+  }
+  EXPECT_NE(rig.find(leader, kCoordinator), nullptr);
+  EXPECT_THAT(rig.hosts[leader].screen, HasSubstr("without the best model of another machine"));
+  EXPECT_EQ(best_model_elsewhere(rig.map(leader), leader).value().machine, "host0 (at0)");
 }
 
 TEST(EarlyCheckpoints, ComeAfterTheStartAndWhenOneHostIsLeftWithTheModel) {

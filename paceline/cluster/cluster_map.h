@@ -30,8 +30,8 @@ struct Offer {
   // Another agent of the run stands for this machine, because a job scheduler has started one for
   // each GPU. A machine has one vote.
   bool is_secondary = false;
-  // The checkpoints of this run on its disk. The leader keeps this up to date, and clears it if it
-  // cannot get them.
+  // The checkpoints and the best model of this run on its disk. The leader keeps this up to date,
+  // and clears the checkpoints if it cannot get them.
   SavedProgress checkpoint = {};
   bool operator==(const Offer&) const = default;
 };

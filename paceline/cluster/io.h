@@ -112,12 +112,13 @@ struct Asked {
   std::uint64_t id = 0;  // Exactly one Reply has this id.
   Request request;
 };
-// This is an output. The driver copies the checkpoint in which that host has the newest `part`. It
-// ends an earlier fetch.
+// This is an output. The driver copies the checkpoint in which that host has the newest `part`, or
+// that host's best model. It ends an earlier fetch.
 struct FetchCheckpoint {
   HostId from = 0;
   ModelPart part = ModelPart::Optimizer;
-  // The run waits for it, so it takes the whole link. If the disk is full, it goes to memory.
+  // The run waits for it, so it takes the whole link. If the disk is full, a checkpoint goes to
+  // memory.
   bool is_urgent = false;
   Time asked{};  // Tells two fetches apart.
   bool operator==(const FetchCheckpoint&) const = default;

@@ -45,7 +45,15 @@ Planner::Planner(Parts parts, bool begins_the_run)
       restarts_(parts.options.restarts),
       begins_the_run_(begins_the_run) {}
 
+void Planner::take(const CheckpointFetched& fetched) {
+  checkpoints_.take(fetched);
+  best_model_.take(fetched);
+}
+
 void Planner::match(const ClusterMap& map, Time lease, bool is_current) {
+  const bool is_between_coordinators =
+      map.leader == parts_.self && parts_.children.is_free(kCoordinator);
+  if (is_between_coordinators && best_model_.advance(map)) return checkpoints_.abandon_fetch();
   if (coordinator_.match(map, lease, is_current)) reports_.repeat_deaths();
   if (!is_current || parts_.children.living(kCoordinator) == nullptr) return;
   for (auto& [node, died] : reports_.take_deaths()) {
@@ -239,7 +247,7 @@ bool Planner::recover(ClusterMap& map, const Loss& loss, bool needs_generation) 
   coordinator_.add_loss(failure_from(loss, parts_.turn.now));
   // This host's checkpoint may be damaged. Its entry must not hide a good copy on another host.
   if (needs_generation && map.engine == Engine::ParameterServer && map.stage == Stage::Training)
-    map.find(parts_.self)->offer.checkpoint = {};
+    map.find(parts_.self)->offer.checkpoint.forget_checkpoints();
   const std::uint64_t generation = map.generation;
   next_coordinator(map, needs_generation, *due);
   parts_.turn.notify(cat(to_string(loss.node), " is lost: ", loss.death.cause,

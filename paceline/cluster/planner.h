@@ -3,6 +3,7 @@
 #include <optional>
 #include <string>
 
+#include "paceline/cluster/best_model_search.h"
 #include "paceline/cluster/checkpoint_search.h"
 #include "paceline/cluster/coordinator_keeper.h"
 #include "paceline/cluster/early_checkpoints.h"
@@ -32,7 +33,7 @@ class Planner {
   Planner(Parts parts, bool begins_the_run);
 
   Reports& reports() { return reports_; }
-  CheckpointSearch& checkpoints() { return checkpoints_; }
+  void take(const CheckpointFetched& fetched);
   // The first call makes this host the map's leader. Call it before any other change of the map.
   // `former_silence` says how long ClusterMap::leader has been silent.
   void take_over(ClusterMap& map, Duration former_silence);
@@ -60,6 +61,7 @@ class Planner {
   ShardPlanner shards_;
   CoordinatorKeeper coordinator_;
   CheckpointSearch checkpoints_{parts_, reports_};
+  BestModelSearch best_model_{parts_};
   EarlyCheckpoints early_checkpoints_{parts_};
   LinkAdvice link_advice_{parts_};
   Restarts restarts_;  // Losses of the coordinator and of this host's shards.

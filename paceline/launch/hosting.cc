@@ -299,7 +299,8 @@ report::Json summary_of(store::RunSpec config, const HostResult& result) {
                                .logged_loss = report::number(result.status, "train_loss"),
                                .best = best_model_of(config, result),
                                .folder = result.folder.path,
-                               .data = data_facts(config)});
+                               .data = data_facts(config),
+                               .remote_best = result.remote_best});
 }
 
 // Writes the summary and the report into the folder that has the model.

@@ -133,6 +133,7 @@ runtime::OwnCheckpoints find_own_checkpoints(const std::string& dir, const std::
   const auto folders = store::model_folders(of_this_run);
   core::SavedProgress progress = store::find_newest_checkpoint(folders).progress;
   progress.raise_to(store::find_newest_checkpoint(folders, core::ModelPart::Optimizer).progress);
+  if (!of_this_run.empty()) progress.best_loss = store::find_best_model(of_this_run.front()).loss;
   return {progress, newest};
 }
 

@@ -269,8 +269,9 @@ std::vector<std::string> troubles(const Json& summary) {
     out.push_back(to_string(Error{
         .what = text(error, "what"), .fix = text(error, "fix"), .where = text(error, "where")}));
   }
-  for (const std::string& problem : {baseline_warning(summary), text(summary, "best_problem"),
-                                     text(summary, "target_problem")}) {
+  for (const std::string& problem :
+       {baseline_warning(summary), text(summary, "best_problem"), text(summary, "target_problem"),
+        text(summary, "optimizer_problem")}) {
     if (!problem.empty()) out.push_back(problem);
   }
   for (std::string& alert : alert_lines(summary)) out.push_back(std::move(alert));

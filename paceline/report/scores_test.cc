@@ -53,6 +53,17 @@ TEST(ScoresTest, NeverClaimAModelWhoseFileIsLost) {
   EXPECT_THAT(brief_text(summary, ""), HasSubstr("after 200 samples had a lower test loss, 0.5"));
 }
 
+TEST(ScoresTest, SayWhatALostMachineHasCost) {
+  store::RunSpec config;
+  config.train.patience = 1;
+  core::RunStats stats;
+  stats.model.optimizer_problem = "the optimizer starts with an empty state";
+  const Json summary = summary_json(config, stats, {.remote_best = {{"h0", 0.25}}});
+  const std::string brief = brief_text(summary, "");
+  EXPECT_THAT(brief, HasSubstr("! h0 has a better model, with a test loss of 0.2500"));
+  EXPECT_THAT(brief, HasSubstr("! the optimizer starts with an empty state"));
+}
+
 TEST(ScoresTest, ShowThatAModelMissesTheRareClass) {
   DataFacts data{.labels = {"no", "yes", "maybe"},
                  .class_counts = {985, 10, 5},

@@ -96,6 +96,14 @@ std::string why_best_is_uncertain(const store::RunSpec& config, const core::RunS
   if (config.train.patience == 0) return {};
   const core::EvaluationStats* const last = last_evaluation(stats);
   const core::EvaluationStats* const kept = outcome.best ? &*outcome.best->evaluation : last;
+  const auto& remote = outcome.remote_best;
+  if (remote && !(kept != nullptr && kept->loss && *kept->loss <= remote->loss)) {
+    return cat(
+        printable(remote->machine), " has a better model, with a test loss of ",
+        fixed(remote->loss, 4),
+        ". This machine has no copy. Take checkpoints/best.safetensors from the run's folder "
+        "there");
+  }
   if (kept == nullptr) return {};
   const core::EvaluationStats* lowest = kept;
   for (const core::EvaluationStats& each : stats.evaluations) {
@@ -148,6 +156,7 @@ Json model_json(const store::RunSpec& config, const core::RunStats& stats,
   out["model_file"] = best ? Json(path_in(outcome.folder, best->file)) : last;
   out["last_model_file"] = last;
   out["model_problem"] = is_saved ? Json() : or_null(outcome.saved.problem);
+  out["optimizer_problem"] = or_null(stats.model.optimizer_problem);
   return out;
 }
 

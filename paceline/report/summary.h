@@ -45,6 +45,7 @@ struct RunOutcome {
   std::shared_ptr<const core::Checkpoint> best = {};
   std::filesystem::path folder = {};  // The run's folder.
   std::optional<DataFacts> data = {};
+  std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
 };
 
 std::string_view to_string(protocol::Mode mode);  // "synchronous"

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <filesystem>
 #include <fstream>
+#include <span>
 #include <system_error>
 
 #include "paceline/base/text.h"
@@ -87,8 +88,13 @@ void CheckpointSender::begin(HostId caller, core::ModelPart newest) {
   constexpr std::size_t kMaxCopies = 2;
   std::erase_if(copies_, [&](const Copy& copy) { return copy.caller == caller; });
   if (copies_.size() == kMaxCopies) copies_.pop_front();
-  const store::NewestCheckpoint found = store::find_newest_checkpoint(places_.folders(), newest);
   Copy& copy = copies_.emplace_back(Copy{caller});
+  if (newest == core::ModelPart::BestModel) {
+    const store::BestModelFile best = store::find_best_model(places_.run.now());
+    if (best.loss) copy.files.emplace_back(best.path, std::ios::binary);
+    return;
+  }
+  const store::NewestCheckpoint found = store::find_newest_checkpoint(places_.folders(), newest);
   if (found.folder.empty()) return;
   for (const char* const suffix : store::kCheckpointParts)
     copy.files.emplace_back(found.folder / cat(found.name, suffix), std::ios::binary);
@@ -120,6 +126,10 @@ std::string CheckpointSender::answer(HostId caller, const AskCheckpoint& piece) 
 Result<core::SavedProgress> CheckpointReceiver::fetch(const core::agent::FetchCheckpoint& fetch,
                                                       const core::SavedProgress& offered,
                                                       const CheckpointLink& link) {
+  if (fetch.part == core::ModelPart::BestModel) {
+    const core::SavedProgress here{.best_loss = store::find_best_model(places_.run.now()).loss};
+    return offered.has_better_model(here) ? to_disk(fetch, link) : here;
+  }
   if (fetch.is_urgent) {
     auto progress = to_disk(fetch, link);
     return !progress && progress.error().code == Code::Refused ? to_memory(fetch, link) : progress;
@@ -138,12 +148,17 @@ Result<core::SavedProgress> CheckpointReceiver::to_disk(const core::agent::Fetch
   const std::filesystem::path folder = run.path / "incoming-checkpoint";
   std::error_code error;
   std::filesystem::create_directory(folder, error);
+  const bool is_best = fetch.part == core::ModelPart::BestModel;
+  std::span<const char* const> suffixes = store::kCheckpointParts;
+  if (is_best) suffixes = suffixes.first(1);
   std::vector<os::Fd> files;
-  for (const char* const suffix : store::kCheckpointParts)
+  for (const char* const suffix : suffixes)
     files.push_back(os::open_to_append(folder / cat("last", suffix), os::Append::ToEmptied));
   const std::uint64_t room = std::filesystem::space(folder, error).available / 2;
   auto progress = Download(fetch, link).write_to(files, room).and_then([&] {
-    return store::move_checkpoint(folder, "last", run.checkpoints());
+    if (!is_best) return store::move_checkpoint(folder, "last", run.checkpoints());
+    return store::move_best_model(folder / cat("last", suffixes.front()), places_.run.now())
+        .map([](double loss) { return core::SavedProgress{.best_loss = loss}; });
   });
   std::filesystem::remove_all(folder, error);
   return progress;

@@ -13,7 +13,7 @@
 #include "paceline/runtime/requests.h"
 #include "paceline/store/run_folder.h"
 
-// A host copies another host's checkpoint in pieces, with one request for each.
+// A host copies another host's checkpoint or best model in pieces, with one request for each.
 namespace paceline::runtime {
 
 // The places in which a host has checkpoints of its run.

@@ -110,6 +110,30 @@ TEST_F(CheckpointTransferTest, KeepsNothingOfADamagedCheckpoint) {
   EXPECT_TRUE(std::filesystem::is_empty(leader_.checkpoints()));
 }
 
+TEST_F(CheckpointTransferTest, ABestModelReplacesOnlyAWorseOneAndOnlyIfItIsWhole) {
+  const auto write_best = [](const store::RunFolder& folder, double loss) {
+    const MutablePayload values = HeapPool().take(sizeof(float));
+    floats(values)[0] = 1;
+    const core::Checkpoint model{.shards = {{1, values}},
+                                 .tensors = {{.name = "w", .shape = {1}}},
+                                 .dataset_size = 10,
+                                 .evaluation = core::EvaluationStats{.loss = loss}};
+    ASSERT_TRUE(store::write_weights(folder.best_model(), model, "samples"));
+  };
+  const auto fetch_best = [&] {
+    return receiver_.fetch({.part = core::ModelPart::BestModel}, {.best_loss = 0}, link_);
+  };
+  write_best(leader_, 0.5);
+  write_best(other_, 0.7);
+  EXPECT_EQ(fetch_best().value().best_loss, 0.5);
+  write_best(earlier_, 0.3);
+  on_piece_ = [](std::string& piece) { ++piece.back(); };
+  EXPECT_EQ(fetch_best().error().code, Code::Corruption);
+  on_piece_ = [](std::string&) {};
+  EXPECT_EQ(fetch_best().value().best_loss, 0.3);
+  EXPECT_EQ(store::read_weights(leader_.best_model()).value()->evaluation->loss, 0.3);
+}
+
 TEST_F(CheckpointTransferTest, SaysWhetherAnotherTryMayHelp) {
   EXPECT_EQ(fetch().error().code, Code::NotFound);
   link_.ask = [](const AskCheckpoint&) { return fail(Code::NotFound, "nobody listens"); };

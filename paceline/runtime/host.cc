@@ -13,6 +13,7 @@
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/cluster/agent.h"
+#include "paceline/cluster/best_model_search.h"
 #include "paceline/cluster/hosts.h"
 #include "paceline/os/events.h"
 #include "paceline/os/machine.h"
@@ -627,6 +628,7 @@ HostResult Host::result() {
     }
   }
   result.refusals = refusals_.take_all();
+  result.remote_best = agent::best_model_elsewhere(agent_.map(), view_.self);
   if (found.is_result_deleted && !result.error) {
     result.error = {Code::Refused, "the saved model was deleted"};
     result.exit_code = ExitCode::Refused;

@@ -72,10 +72,11 @@ struct HostResult {
   report::Json status = {};             // Status of the last frame.
   // This host led at the end, or is the first one and has not left. It writes the summary.
   bool has_led = false;
-  bool has_finished = false;               // See core::agent::Exit.
-  bool is_script_cut_short = false;        // The same.
-  std::string remote_model = {};           // The same.
-  std::vector<std::string> refusals = {};  // Lines that the user has not seen yet.
+  bool has_finished = false;                              // See core::agent::Exit.
+  bool is_script_cut_short = false;                       // The same.
+  std::string remote_model = {};                          // The same.
+  std::vector<std::string> refusals = {};                 // Lines that the user has not seen yet.
+  std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
 };
 
 // Runs this host's agent (cluster/agent.h) to its end. When it returns, none of the host's

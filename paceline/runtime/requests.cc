@@ -51,7 +51,7 @@ Json json_of(const AskFrames& frames) {
 }
 Json json_of(const AskCheckpoint& piece) {
   return {{"ask", "checkpoint"},
-          {"by_optimizer", piece.newest == core::ModelPart::Optimizer},
+          {"part", static_cast<unsigned>(piece.newest)},
           {"file", piece.file},
           {"offset", piece.offset},
           {"bytes", piece.bytes}};
@@ -66,6 +66,7 @@ Json json_of(const AskJoin& join) {
           {"checkpoint_progress", join.checkpoint.progress},
           {"saved_weights", offer.checkpoint.weights},
           {"saved_optimizer", offer.checkpoint.optimizer},
+          {"best_loss", report::or_null(offer.checkpoint.best_loss)},
           {"name", offer.name},
           {"key", offer.key},
           {"address", offer.address},
@@ -92,7 +93,8 @@ Result<Request> parse_join(const Json& json) {
                          .bytes_per_second = whole_number<std::uint64_t>(json, "bytes_per_second"),
                          .is_secondary = field(json, "is_secondary") == true,
                          .checkpoint = {whole_number<std::uint64_t>(json, "saved_weights"),
-                                        whole_number<std::uint64_t>(json, "saved_optimizer")}},
+                                        whole_number<std::uint64_t>(json, "saved_optimizer"),
+                                        report::number(json, "best_loss")}},
                .signature = short_text(json, "signature", kMaxSentence),
                .checkpoint = {short_text(json, "checkpoint_folder", kMaxSentence),
                               whole_number<std::uint64_t>(json, "checkpoint_progress")}};
@@ -137,11 +139,10 @@ Result<Request> parse_request(std::string_view text) {
     return AskFrames{field(json, "known"), field(json, "with_stats") == true,
                      field(json, "awaits_batching") == true};
   if (ask == "checkpoint") {
-    using enum core::ModelPart;
-    return AskCheckpoint{field(json, "by_optimizer") == true ? Optimizer : Weights,
-                         whole_number<std::size_t>(json, "file"),
-                         whole_number<std::uint64_t>(json, "offset"),
-                         whole_number<std::size_t>(json, "bytes")};
+    const auto part = static_cast<core::ModelPart>(whole_number<std::uint8_t>(json, "part"));
+    return AskCheckpoint{
+        std::min(part, core::ModelPart::BestModel), whole_number<std::size_t>(json, "file"),
+        whole_number<std::uint64_t>(json, "offset"), whole_number<std::size_t>(json, "bytes")};
   }
   if (ask == "join") return parse_join(json);
   if (ask == "stop") return core::agent::StopRun{short_text(json, "who")};

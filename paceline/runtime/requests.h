@@ -29,10 +29,11 @@ struct AskFrames {
   // Asks for a long poll: while the status lacks the batching, the answer waits for the next frame.
   bool awaits_batching = false;
 };
-// A trusted host asks for a piece of the newest checkpoint (checkpoint_transfer.h).
+// A trusted host asks for a piece of the newest checkpoint or the best model
+// (checkpoint_transfer.h).
 struct AskCheckpoint {
   core::ModelPart newest = core::ModelPart::Weights;
-  std::size_t file = 0;  // Index into store::kCheckpointParts.
+  std::size_t file = 0;  // Index into store::kCheckpointParts. The best model has one file.
   std::uint64_t offset = 0;
   std::size_t bytes = 0;
 };

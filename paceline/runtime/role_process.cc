@@ -121,7 +121,7 @@ auto milestones(const core::RunStats& stats) {
   return std::tuple(stats.phase, stats.training, stats.model.saved, stats.checkpoints.written,
                     stats.workers.size(), stats.alerts.size(), stats.failures.size(), reasons,
                     std::ranges::count_if(stats.workers, has_trained),
-                    stats.model.has_stopped_early);
+                    stats.model.has_stopped_early, stats.checkpoints.newest.best_loss);
 }
 
 // The coordinator sends a frame as soon as one of these facts changes:

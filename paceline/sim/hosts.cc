@@ -23,6 +23,8 @@ void Disk::add(std::shared_ptr<const core::Checkpoint> model) {
   if (!kept || kept->samples <= model->samples) kept = std::move(model);
 }
 
+void Disk::add_best_model(double loss) { best_loss = std::min(loss, best_loss.value_or(loss)); }
+
 std::shared_ptr<const core::Checkpoint> Disk::newest(core::ModelPart part) const {
   const std::uint64_t whole = checkpoint ? checkpoint->saved_progress().of(part) : 0;
   return cached && cached->saved_progress().of(part) > whole ? cached : checkpoint;
@@ -36,8 +38,11 @@ std::shared_ptr<const core::Checkpoint> Disk::best() const {
 }
 
 core::RunHistory Disk::history(const agent::Spawn& spawn, bool resumes) const {
-  return agent::history_of(spawn.coordinator, spawn.generation, resumes ? best() : nullptr,
-                           stats ? std::optional(*stats) : std::nullopt);
+  core::RunHistory history =
+      agent::history_of(spawn.coordinator, spawn.generation, resumes ? best() : nullptr,
+                        stats ? std::optional(*stats) : std::nullopt);
+  history.best_loss = best_loss;
+  return history;
 }
 
 Hosts::Hosts(World& world, const Scenario& scenario, agent::Options options, Topology& topology,
@@ -81,12 +86,14 @@ agent::Offer Hosts::offer_of(Site site) const {
   const auto rate = static_cast<double>(link.upload > 0 ? link.upload : link.bytes_per_second);
   const std::string machine = key_of(first_site_of(site));
   const auto checkpoint = plan.reboot_of ? sites_[site].disk.best() : nullptr;
+  core::SavedProgress saved = checkpoint ? checkpoint->saved_progress() : core::SavedProgress{};
+  saved.best_loss = sites_[site].disk.best_loss;
   return {.name = machine,
           .key = key_of(site),
           .address = topology_.is_reachable(site) ? machine : "",
           .workers = plan.workers,
           .bytes_per_second = static_cast<std::uint64_t>(rate / scenario_.payload_scale),
-          .checkpoint = checkpoint ? checkpoint->saved_progress() : core::SavedProgress{}};
+          .checkpoint = saved};
 }
 
 Site Hosts::first_site_of(Site site) const {
@@ -146,7 +153,8 @@ void Hosts::reboot(Site site) {
   for (Site next = 0; next < sites_.size(); ++next) {
     if (scenario_.hosts[next].reboot_of != first_site_of(site)) continue;
     if (std::exchange(sites_[next].is_booted, true)) continue;
-    sites_[next].disk = {sites_[site].disk.checkpoint, sites_[site].disk.cached};
+    sites_[next].disk = sites_[site].disk;
+    sites_[next].disk.stats = nullptr;
     return join(next);
   }
   children_.fail("the scenario has no site for a reboot");
@@ -347,8 +355,15 @@ void Hosts::carry_out(Site site, const agent::FetchCheckpoint& fetch) {
                          topology_.is_open(site, *from) && topology_.is_open(*from, site);
     if (map(site).leader != leader) return;  // The live driver ends such a fetch.
     agent::CheckpointFetched fetched{fetch, fail(Code::Unavailable, "it does not answer")};
-    if (const auto found = answers ? sites_[*from].disk.newest(fetch.part) : nullptr) {
-      sites_[site].disk.add(found);
+    Disk& own = sites_[site].disk;
+    const Disk other = answers ? sites_[*from].disk : Disk{};
+    if (fetch.part == core::ModelPart::BestModel) {
+      if (other.best_loss) {
+        own.add_best_model(*other.best_loss);
+        fetched.progress = core::SavedProgress{.best_loss = own.best_loss};
+      }
+    } else if (const auto found = other.newest(fetch.part)) {
+      own.add(found);
       fetched.progress = found->saved_progress();
     }
     post(site, world_.now(), std::move(fetched));

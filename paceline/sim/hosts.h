@@ -20,8 +20,10 @@ struct Disk {
   std::shared_ptr<const core::Checkpoint> checkpoint;  // The newest whole one.
   std::shared_ptr<const core::Checkpoint> cached;      // A worker's copy.
   std::shared_ptr<const core::RunStats> stats;         // From the last coordinator on this host.
+  std::optional<double> best_loss = {};                // It stands for the best model.
 
   void add(std::shared_ptr<const core::Checkpoint> model);  // An older one does not count.
+  void add_best_model(double loss);                         // A worse one does not count.
   std::shared_ptr<const core::Checkpoint> newest(core::ModelPart part) const;
   // Returns the model that has trained most, as store::read_newest_checkpoint() does.
   std::shared_ptr<const core::Checkpoint> best() const;

@@ -1,3 +1,4 @@
+#include <cstdlib>
 #include <set>
 
 #include "tests/sim/draw.h"
@@ -74,6 +75,43 @@ TEST(Hosts, ALeaderWithoutWorkersKeepsTheModelOfAMasterThatLeaves) {
     EXPECT_GE(saved.optimizer, is_stopped ? 8U : 30U);
     EXPECT_EQ(result.stats.now < seconds(21), is_stopped);
     EXPECT_THAT(result.stats.pushes.differences, IsEmpty());
+  }
+}
+
+// The test loss is lowest at the third evaluation.
+class Overfitting final : public core::Evaluation {
+ public:
+  std::uint64_t parameter_count() const override { return TestScenario{}.parameter_count; }
+  Result<core::EvaluationResult> evaluate(std::span<const float>) override {
+    return core::EvaluationResult{.loss = 1 + std::abs(++count_ - 3)};
+  }
+
+ private:
+  int count_ = 0;
+};
+
+// A leader without the best model would save a worse one. The seeds elect different leaders.
+TEST(Hosts, ANewLeaderHasTheBestModel) {
+  for (std::uint64_t seed = 1; seed <= 6; ++seed) {
+    TestScenario scenario;
+    scenario.seed = seed;
+    scenario.hosts = {{}, {}, {}, {}, {}};
+    scenario.speeds = {{.step = seconds(1)}};
+    scenario.run.samples = 200 * scenario.run.batch_size;
+    scenario.run.optimizer.name = "adam";
+    scenario.run.evaluation = {
+        .enabled = true, .every_samples = 10 * scenario.run.batch_size, .patience = 100};
+    scenario.host_faults = {{HostFault::Kind::SwitchOff, 0, seconds(20)}};
+    Overfitting evaluation;
+    std::vector<double> losses;
+    const auto on_save = [&](const core::Save& save) {
+      if (save.when == core::Save::When::Best) losses.push_back(*save.checkpoint.evaluation->loss);
+    };
+    const SimResult result = run(scenario, {.evaluation = &evaluation, .saved = on_save});
+    EXPECT_EQ(result.failure, "");
+    EXPECT_EQ(result.exit_code, 0) << result.why;
+    EXPECT_THAT(losses, ElementsAre(3, 2, 1));
+    EXPECT_THAT(result.stats.model.optimizer_problem, ::testing::HasSubstr("optimizer state"));
   }
 }
 

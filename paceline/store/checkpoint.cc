@@ -892,6 +892,38 @@ Result<std::shared_ptr<const core::Checkpoint>> read_best_model(
   return fail(Code::NotFound, "the run has no best model", {}, run.path.string());
 }
 
+BestModelFile find_best_model(const RunFolder& run) {
+  BestModelFile best;
+  for (const RunFolder& host : folders_of_run(run).value_or(std::vector{run})) {
+    auto saved = read_model(host.best_model().string());
+    if (!saved) continue;
+    const auto model =
+        parse_manifest_of_weights(parse_json_or_null(saved->metadata[kManifestKey], kLocalJson));
+    const auto loss = model && model->evaluation ? model->evaluation->loss : std::nullopt;
+    if (loss && (!best.loss || loss < best.loss)) best = {host.best_model(), loss};
+  }
+  return best;
+}
+
+Result<double> move_best_model(const fs::path& file, const RunFolder& run) {
+  const auto model = read_weights(file);
+  if (!model) return fail(model.error());
+  const std::optional<core::EvaluationStats>& scores = (*model)->evaluation;
+  if (!scores || !scores->loss) return fail(Code::Corruption, "the best model has no test loss");
+  const auto present = read_best_model(run, [](const Error&) {});
+  if (!present && forbids_fallback(present.error())) return fail(present.error());
+  if (present && (*present)->evaluation->loss <= scores->loss) return *(*present)->evaluation->loss;
+  std::error_code error;
+  os::sync_to_disk(file);
+  fs::rename(file, run.best_model(), error);
+  if (error) {
+    return fail(Code::Refused, cat("the best model cannot be moved: ", error.message()),
+                "check the folder's permissions", run.checkpoints().string());
+  }
+  os::sync_to_disk(run.checkpoints());
+  return *scores->loss;
+}
+
 Result<std::shared_ptr<const core::Checkpoint>> read_trained_model(
     const RunFolder& run, const std::function<void(const Error&)>& on_damage) {
   auto best = read_best_model(run, on_damage);

@@ -7,6 +7,7 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -128,6 +129,15 @@ Result<std::shared_ptr<const core::Checkpoint>> read_weights(const std::filesyst
 // whole file is left.
 Result<std::shared_ptr<const core::Checkpoint>> read_best_model(
     const RunFolder& run, const std::function<void(const Error&)>& on_damage);
+struct BestModelFile {
+  std::filesystem::path path = {};  // Empty if there is no best model.
+  std::optional<double> loss = {};
+};
+// Finds that model from the files' headers, without a check of the weights.
+BestModelFile find_best_model(const RunFolder& run);
+// Makes `file` the run's best model, if it is whole and has a lower loss than the present one.
+// Returns the lower of the two losses.
+Result<double> move_best_model(const std::filesystem::path& file, const RunFolder& run);
 // Reads the result of a run: its best model if it has one, or else its newest checkpoint.
 Result<std::shared_ptr<const core::Checkpoint>> read_trained_model(
     const RunFolder& run, const std::function<void(const Error&)>& on_damage);

@@ -161,7 +161,9 @@ function showAlerts({ runs }) {
     const note = (seconds) => [runs.length > 1 && run.label, isNumber(seconds) && `at ${clockText(seconds)}`].filter(Boolean).join(", ");
     const error = run.summary?.error;
     if (error) active.push(banner("bad", error.where ? `${error.where}: ${error.what}` : error.what, error.fix, note()));
-    if (run.summary?.target_problem) active.push(banner("warn", run.summary.target_problem, null, note()));
+    for (const problem of ["best_problem", "target_problem", "optimizer_problem"]) {
+      if (run.summary?.[problem]) active.push(banner("warn", run.summary[problem], null, note()));
+    }
     for (const alert of [...listOf(run.status.alerts ?? run.summary?.alerts)].sort((a, b) => isGrave(b) - isGrave(a) || b.at_seconds - a.at_seconds)) {
       if (alert.active === false) past.push(banner("quiet", alert.text, null, note(alert.at_seconds)));
       else active.push(banner(isGrave(alert) ? "bad" : "warn", alert.text, alert.fix, note(alert.at_seconds)));

@@ -7,6 +7,16 @@
 
 namespace paceline::core::ps {
 
+BestModel::BestModel(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+                     SavedProgress& saved)
+    : options_(options),
+      out_(out),
+      roster_(roster),
+      saved_(saved),
+      loss_(options.history.best_loss) {
+  saved_.best_loss = loss_;
+}
+
 void BestModel::take(const EvaluationStats& evaluation, const Payload& weights) {
   if (!options_.evaluation.keeps_best() || !evaluation.loss) return;
   if (size_of(weights) != roster_.parameter_count() * sizeof(float)) return;
@@ -25,7 +35,7 @@ void BestModel::take(const EvaluationStats& evaluation, const Payload& weights) 
                         .version = evaluation.version,
                         .samples = evaluation.samples,
                         .evaluation = evaluation};
-  if (!is_writing_) flush();
+  if (!writing_) flush();
 }
 
 bool BestModel::is_out_of_patience() const {
@@ -34,15 +44,18 @@ bool BestModel::is_out_of_patience() const {
 }
 
 void BestModel::written(const Saved& saved) {
-  is_writing_ = false;
-  if (!saved.problem.empty())
+  const std::optional<double> loss = std::exchange(writing_, std::nullopt);
+  if (saved.problem.empty()) {
+    saved_.raise_to({.best_loss = loss});
+  } else {
     out_.log(Level::Warning, cat("the best model was not saved: ", saved.problem));
+  }
   flush();
 }
 
 void BestModel::flush() {
   if (!waiting_) return;
-  is_writing_ = true;
+  writing_ = loss_;
   out_.emit(Save{Save::When::Best, *std::exchange(waiting_, std::nullopt)});
 }
 

@@ -8,8 +8,8 @@
 #include "paceline/parameter_server/coordinator/options.h"
 
 // The servers have moved on when an evaluation is done. So the evaluator returns the weights with
-// their scores, and the file holds both. Nothing else records which model is the best. A new
-// coordinator and the summary read the file, so they cannot disagree with it.
+// their scores, and the file holds both. A new coordinator and the summary read the file, so they
+// cannot disagree with it. The agents copy it to other hosts (cluster/checkpoint_copier.h).
 namespace paceline::core::ps {
 
 // Has the model with the lowest test loss written, and says when the run should stop early.
@@ -18,8 +18,9 @@ namespace paceline::core::ps {
 // (2) at most one model waits for the disk, besides the one that is being written.
 class BestModel {
  public:
-  BestModel(const CoordinatorOptions& options, Outbox& out, const Roster& roster)
-      : options_(options), out_(out), roster_(roster), loss_(options.history.best_loss) {}
+  // `saved` gets the loss of the model on the disk.
+  BestModel(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+            SavedProgress& saved);
 
   // `weights` are the evaluated parameters. An evaluation without a loss does not count.
   void take(const EvaluationStats& evaluation, const Payload& weights);
@@ -34,9 +35,10 @@ class BestModel {
   const CoordinatorOptions& options_;
   Outbox& out_;
   const Roster& roster_;
+  SavedProgress& saved_;
   std::optional<double> loss_;
   std::uint64_t evaluations_since_best_ = 0;
-  bool is_writing_ = false;
+  std::optional<double> writing_;  // Loss of the model that is being written.
   std::optional<Checkpoint> waiting_;
 };
 

@@ -121,7 +121,8 @@ void Checkpointer::written(const Saved& saved, bool is_periodic) {
   last_.took = last_.collecting + (out_.now() - last_.at);
   if (saved.problem.empty()) {
     ++stats_.checkpoints.written;
-    if (!is_writing()) stats_.checkpoints.newest = {newest_, newest_};
+    if (!is_writing())
+      stats_.checkpoints.newest = {newest_, newest_, stats_.checkpoints.newest.best_loss};
   } else {
     out_.log(Level::Warning, cat("training goes on without a new checkpoint: ", saved.problem),
              {Topic::Kind::Checkpoint});

@@ -125,7 +125,7 @@ class Coordinator {
   Roster roster_;
   DecisionLog log_;
   Evaluations evaluations_;
-  BestModel best_{options_, out_, roster_};
+  BestModel best_{options_, out_, roster_, metrics_.stats().checkpoints.newest};
   FailureLog failures_;
   FailureDetector detector_;
   HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};

@@ -273,6 +273,7 @@ void Recovery::report_lost_optimizer_state(const Checkpoint& model) {
                       model.in_units(kept), " ", options_.unit(), ", and keeps the weights after ",
                       model.in_units(model.samples));
   out_.log(Level::Warning, text);
+  metrics_.stats().model.optimizer_problem = text;
   add_reason(metrics_.stats().pushes.differences, {"optimizer_state", text});
 }
 

@@ -319,7 +319,8 @@ void Cluster::carry_out(Pid pid, const core::Save& save) {
     return hosts_.say(pid, core::agent::CacheSaved{checkpoint.saved_progress()});
   }
   if (options_.saved) options_.saved(save);
-  if (save.when == core::Save::When::Best) {  // No simulated disk keeps it.
+  if (save.when == core::Save::When::Best) {
+    hosts_.disk(topology_.site_of(pid)).add_best_model(*checkpoint.evaluation->loss);
     world_.plan(world_.now() + scenario_.evaluation,
                 [this, pid] { deliver(pid, core::Saved{.is_best = true}); });
     return;
