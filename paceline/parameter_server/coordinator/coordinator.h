@@ -67,6 +67,7 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::Register& message);
   void from_server(std::uint32_t server, const protocol::Initialised&);
   void from_server(std::uint32_t server, const protocol::Held& held);
+  void from_server(std::uint32_t server, const protocol::PushCorrupt& corrupt);
   void from_server(std::uint32_t server, const protocol::Decide& decide);
   void from_server(std::uint32_t server, const protocol::Decided& decided);
   void from_server(std::uint32_t server, const protocol::ShardNorms& norms);
@@ -95,6 +96,7 @@ class Coordinator {
   Recovery* recovery() { return startup_ ? &startup_->recovery() : nullptr; }
   void tick();
   void watch_partitions();
+  void regroup(const Stop& stop);
   void remove_silent();
   void worker_died(WorkerId worker, const ProcessDied& died);
   void end_if_no_worker_is_left();
@@ -123,7 +125,7 @@ class Coordinator {
   Roster roster_;
   DecisionLog log_;
   Evaluations evaluations_;
-  BestModel best_{options_, out_, roster_};
+  BestModel best_{options_, out_, roster_, metrics_.stats().checkpoints.newest};
   FailureLog failures_;
   FailureDetector detector_;
   HangDetector hangs_{options_.timeouts.hang, out_, metrics_.stats()};
