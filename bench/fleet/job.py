@@ -16,6 +16,7 @@ import torch
 from device import PacedDevice
 from rows import BATCH, Cell
 from torch import distributed, nn
+from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
 from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -81,9 +82,12 @@ def part_of(texts: torch.Tensor, shares: list[int], rank: int) -> DataLoader:
     return DataLoader(TensorDataset(part.flatten(0, 1)), shares[rank])
 
 
-def with_ddp(model: nn.Module, power_sgd_rank: int | None) -> nn.Module:
+def with_ddp(model: nn.Module, power_sgd_rank: int | None, fp16: bool) -> nn.Module:
     if not power_sgd_rank:
-        return nn.parallel.DistributedDataParallel(model)
+        model = nn.parallel.DistributedDataParallel(model)
+        if fp16:
+            model.register_comm_hook(None, fp16_compress_hook)
+        return model
     # The hook starts collectives in Gloo's threads. With several buckets, their order could differ between the hosts.
     model = nn.parallel.DistributedDataParallel(model, bucket_cap_mb=1000)
     model.register_comm_hook(PowerSGDState(None, power_sgd_rank, start_powerSGD_iter=2), powerSGD_hook)
@@ -95,6 +99,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--shares", type=int, nargs="+", help="each rank's samples of a batch (default: equal shares)")
     parser.add_argument("--power-sgd-rank", type=int, help="DDP compresses its gradients to this rank")
+    parser.add_argument("--fp16", action="store_true", help="DDP sends 16-bit gradients")
     host = argparse.Namespace(
         folder=pathlib.Path(os.environ["BENCH_FOLDER"]),
         host=int(os.environ["BENCH_HOST"]),
@@ -140,7 +145,7 @@ def main() -> None:
     if cell.batch_ms:
         device.attach(network.layers)
     if uses_ddp:
-        model = with_ddp(model, args.power_sgd_rank)
+        model = with_ddp(model, args.power_sgd_rank, args.fp16)
     elif cell.tool == "paceline run":
         model, optimizer, loader = paceline.prepare(model, optimizer, loader)
     for (text,) in loader:

@@ -94,9 +94,9 @@ std::string to_string(const LinkStats& link);  // "80 ms round trip and 100 Mbit
 // On the parameter server, a worker needs `exchange + batch * (fixed + (1 - fixed) * x)` seconds
 // for the share x of a batch.
 struct StepCost {
-  double batch = 0;                  // 0 means unknown.
-  std::optional<double> fixed = {};  // From 0 to 1. Null until it has had parts of two sizes.
-  double exchange = 0;               // All that is not the pass: pull, push, update and encoding.
+  double batch = 0;                  // Seconds of a whole pass. 0 means unknown.
+  std::optional<double> fixed = {};  // From 0 to 1. Null until the worker has had two sizes.
+  double exchange = 0;               // Seconds outside the pass, for the pull and the push.
   bool operator==(const StepCost&) const = default;
 };
 

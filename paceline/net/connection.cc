@@ -113,7 +113,7 @@ void Connection::take_frames() {
     }
     setup_.counters.payload_bytes_in += size_of((*frame)->payload);
     const Duration arrival = read_at_ - std::exchange(frame_began_at_, read_at_);
-    owner_->on_frame(*this, std::move(**frame), arrival);
+    owner_->on_frame(*this, std::move(**frame), is_local() ? Duration{} : arrival);
   }
 }
 

@@ -44,7 +44,7 @@ class Connection : public std::enable_shared_from_this<Connection> {
    public:
     virtual ~Owner() = default;
     virtual void on_authenticated(Connection& connection) = 0;
-    // `arrival` is the time from the frame's first byte to its last one.
+    // `arrival` is the time from the frame's first byte to its last one, or 0 within a host.
     virtual void on_frame(Connection& connection, protocol::Frame frame, Duration arrival) = 0;
     // The connection broke, by itself or by break_later(). abandon() prevents this call.
     virtual void on_closed(Connection& connection, const Error& why) = 0;

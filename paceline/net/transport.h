@@ -49,7 +49,7 @@ enum class LogLevel : std::uint8_t { Debug, Info, Warning, Error };
 
 // Handlers run on the loop's thread, never inside a call of Transport. They must not destroy it.
 struct Handlers {
-  // `arrival` is the time from the message's first byte to its last one.
+  // `arrival` is the time from the message's first byte to its last one, or 0 within a host.
   std::function<void(NodeId from, protocol::Message message, Payload payload, Duration arrival)>
       on_message;
   std::function<void(NodeId peer)> on_up;

@@ -98,11 +98,10 @@ std::string why_best_is_uncertain(const store::RunSpec& config, const core::RunS
   const core::EvaluationStats* const kept = outcome.best ? &*outcome.best->evaluation : last;
   const auto& remote = outcome.remote_best;
   if (remote && !(kept != nullptr && kept->loss && *kept->loss <= remote->loss)) {
-    return cat(
-        printable(remote->machine), " has a better model, with a test loss of ",
-        fixed(remote->loss, 4),
-        ". This machine has no copy. Take checkpoints/best.safetensors from the run's folder "
-        "there");
+    return cat(printable(remote->machine), " has a better model, with a test loss of ",
+               fixed(remote->loss, 4),
+               ". This machine has no copy. Copy checkpoints/best.safetensors from the run's "
+               "folder on that machine");
   }
   if (kept == nullptr) return {};
   const core::EvaluationStats* lowest = kept;

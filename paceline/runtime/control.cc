@@ -65,7 +65,8 @@ Result<double> download_rate(const net::JoinToken& run, double round_trip) {
     if (!timing) return fail(timing.error());
     rate = std::max(rate, timing->bytes_per_second);
   }
-  return rate;
+  if (rate > 0) return rate;
+  return fail(Code::Unavailable, cat(run.address, " has sent too little to measure the link"));
 }
 
 // The upload is the slow direction at home. A request is too short to reach the bandwidth of a

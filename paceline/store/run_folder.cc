@@ -211,8 +211,8 @@ Status write_file(const fs::path& path, std::string_view content) {
 }
 
 Result<std::string> read_file(const fs::path& path) {
-  constexpr std::uint64_t kMaxBytes = 256U
-                                      << 20U;  // The limit of decisions.jsonl and of JSON files.
+  // The limit of decisions.jsonl and of JSON files.
+  constexpr std::uint64_t kMaxBytes = 256U << 20U;
   return os::read_at_most(path, kMaxBytes);
 }
 

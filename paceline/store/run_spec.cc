@@ -407,7 +407,7 @@ Status check_train(const RunSpec& config) {
                  "train.max_steps");
   }
   if (train.max_steps && config.is_lockstep()) {
-    return wrong("a limit of steps needs --sync or --code",
+    return wrong("--max-steps needs --sync or --code",
                  "leave it out, and set the limit in the script. In lockstep, each worker's loop "
                  "runs every step",
                  "train.max_steps");

@@ -159,7 +159,7 @@ def test_a_host_far_away_hardly_waits_for_the_network(hosts, tmp_path):
     hosts.slow(1, tmp_path, milliseconds=50, megabits=10)
     run = OpenRun(hosts, tmp_path, "--merge", script=SCRIPT, floor=20)
     doctor = hosts.run(1, PACELINE, "doctor", "-", input=run.key).stdout
-    assert 0 < int(re.search(r"(\d+) Mbit/s", doctor)[1]) < 12, doctor
+    assert 0 < float(re.search(r"([\d.]+) Mbit/s", doctor)[1]) < 12, doctor
     run.join(1)
     wait_for_batches(run, [1], 20)
     far = len(run.trained(1))

@@ -49,9 +49,8 @@ CompressionSpec CompressionChoice::requested(bool has_exact_push) {
   if (!reason.empty()) return spec;
   const bool is_lossy = is_quantized(spec.type);
   const bool is_only_pulls = is_lossy && has_exact_push;
-  reason =
-      cat(is_only_pulls ? "" : "pushes and ", "pulls use ", compression::to_string(spec),
-          skips_local_links() ? " between hosts" : " on all links", ", as sync.compression asks");
+  reason = cat(is_only_pulls ? "" : "pushes and ", "pulls use ", compression::to_string(spec),
+               is_asynchronous_ ? "" : " on all links", ", as sync.compression asks");
   if (is_lossy) reason += ". That is lossy, so the result differs from float32";
   if (is_only_pulls) {
     reason += cat(". Pushes stay exact, because ", options_.code,

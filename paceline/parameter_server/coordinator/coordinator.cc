@@ -433,8 +433,8 @@ void Coordinator::tick() {
   if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
 }
 
-// The next coordinator knows no strikes. A banned main worker would block its code too, without
-// end.
+// The next coordinator does not know the strikes. It would wait for a banned main worker again, and
+// regroup forever.
 void Coordinator::regroup(const Stop& stop) {
   const WorkerId main = roster_.machines().main();
   if (training_->expects_push() || !training_->quarantine().holds_back(main)) return finish(stop);

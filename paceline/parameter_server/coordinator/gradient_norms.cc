@@ -15,6 +15,7 @@ bool GradientNorms::take(const PendingPush& push) {
   const bool is_huge = count_ > 0 && norm > kExplosion * peak_;
   const bool has_exploded = std::exchange(was_huge_, is_huge) && (is_huge || push.trained.empty());
   if (norm > 0) {
+    last_ = norm;
     peak_ = std::max(peak_, count_ == 0 ? norm : std::min(norm, kPeakGrowth * peak_));
     const double bounded = count_ == 0 ? norm : std::min(norm, 2 * usual_);
     usual_ += (bounded - usual_) / std::min(++count_, kRemembered);

@@ -23,7 +23,9 @@ class GradientNorms {
   float limit() const { return static_cast<float>(options_.clip_spikes * usual_); }
   // Takes an applied push. Returns true once, when the norms have exploded.
   bool take(const PendingPush& push);
-  bool has_diverged() const { return has_diverged_; }
+  // Whether the last finite norm was far above the usual one. If no finite gradient follows,
+  // training has diverged.
+  bool has_grown() const { return last_ > 3 * usual_; }
   std::string remedy() const;  // What the user of a diverged run can do, as a sentence.
 
  private:
@@ -33,6 +35,7 @@ class GradientNorms {
   double count_ = 0;
   double usual_ = 0;  // Moving average.
   double peak_ = 1;   // Largest norm. It follows a sudden rise only slowly.
+  double last_ = 0;
   bool was_huge_ = false;
   bool has_diverged_ = false;
 };

@@ -19,8 +19,8 @@ void LinkEstimates::Transfers::add(const protocol::Arrival& arrival) {
 }
 
 // Most errors make a transfer seem slow: it waits for TCP's window, or for another worker. A few
-// make it seem fast, because the receiver has begun to read late. So a fast one counts, but not
-// the fastest.
+// make it seem fast, because the receiver has begun to read late. So the 87th percentile of the
+// rates counts.
 double LinkEstimates::Transfers::correct(const LinkStats& link) const {
   constexpr std::size_t kMinTransfers = 5;
   constexpr double kBusySeconds = 0.03;  // Delay that a busy host may add.

@@ -346,11 +346,10 @@ void Training::note_empty(const PushId& push) {
   if (!is_here(push.worker) && std::ranges::any_of(roster_.ready_workers(), is_here)) return;
   if (empty_.count++ == 0) empty_.first_worker = push.worker;
   if (empty_.count < 10 + 2 * std::uint64_t{slots_.size()}) return;
-  if (norms_.has_diverged())
-    return end({ExitCode::Failed, cat("training has diverged, and no gradient is finite any more. ",
-                                      norms_.remedy())});
-  end({ExitCode::Failed, cat("the last ", empty_.count, " pushes had no gradient: ",
-                             metrics_.last_problem(empty_.first_worker))});
+  end({ExitCode::Failed,
+       cat("the last ", empty_.count,
+           " pushes had no gradient: ", metrics_.last_problem(empty_.first_worker),
+           norms_.has_grown() ? cat(". Training has diverged. ", norms_.remedy()) : "")});
 }
 
 void Training::postpone(Duration time) {

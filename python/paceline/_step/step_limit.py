@@ -101,7 +101,7 @@ class StepLimit:
         ended = f"the learning-rate schedule has ended at step {self.step}"
         if self._has_ended_loop or not self._may_end_loop():
             self._tell(
-                f"{ended}. The script's loop now gets batches that change nothing, until it has counted as far. "
+                f"{ended}. The script's loop now gets batches that change nothing, until its own counter is there. "
                 "To save that time, stop the loop by paceline.steps()"
             )
             return AtLimit.DUMMY

@@ -11,10 +11,11 @@ void Membership::enroll(WorkerId worker, const protocol::Enroll& script) {
   run_.metrics.set_state(worker, Metrics::State::Waiting);
   run_.out.log(Level::Info, cat("worker ", worker, " is in"));
   if (!roster_.is_remote(worker)) return run_.links.add_local(worker);
-  // Probing a long link takes seconds, in which the worker could not train.
-  const Machine& host = *run_.machines.of(worker);
-  if (host.round_trip >= kLongRoundTrip && host.bytes_per_second > 0)
-    return run_.links.add_measured(worker, host);
+  // Probing a long link takes seconds, in which the worker could not train. But the host has
+  // measured the path to the first leader, which a later coordinator may not be on.
+  const Machine* const host = run_.options.history.term == 0 ? run_.machines.of(worker) : nullptr;
+  if (host != nullptr && host->round_trip >= kLongRoundTrip && host->bytes_per_second > 0)
+    return run_.links.add_measured(worker, *host);
   // Links are usually probed one at a time. But the run stands still while it awaits this worker,
   // as after a change of coordinator, so its probe starts at once.
   run_.links.measure(worker, run_.liveness.is_awaited(worker));

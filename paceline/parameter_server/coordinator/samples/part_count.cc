@@ -12,7 +12,6 @@ double learning_speed(std::span<const StepCost> workers, std::uint64_t count, do
   const auto parts = static_cast<double>(count);
   double batches = 0;
   for (const StepCost& cost : workers) {
-    if (cost.batch == 0) continue;
     const double fixed = cost.fixed.value_or(usual_fixed);
     batches += 1 / (parts * cost.exchange + cost.batch * (parts * fixed + 1 - fixed));
   }
@@ -20,10 +19,12 @@ double learning_speed(std::span<const StepCost> workers, std::uint64_t count, do
   return batches * (1 - kLossPerBatchInFlight * (in_flight - 1));
 }
 
+// Returns null until each worker is timed, and one of them with two sizes.
 std::optional<double> mean_fixed_share(std::span<const StepCost> workers) {
   double sum = 0;
   double count = 0;
   for (const StepCost& cost : workers) {
+    if (cost.batch == 0) return std::nullopt;
     sum += cost.fixed.value_or(0);
     count += cost.fixed ? 1 : 0;
   }
@@ -34,9 +35,10 @@ std::optional<double> mean_fixed_share(std::span<const StepCost> workers) {
 
 // The first batches warm the workers up. Later the probes get rare, so they cost next to
 // nothing.
-bool PartCount::is_probe() const { return batches_ == 4 || batches_ == 16 || batches_ % 128 == 64; }
+bool PartCount::is_probe() const { return batches_ == 4 || batches_ % 128 == 32; }
 
-std::uint64_t PartCount::next(const BatchSplit& split, std::span<const StepCost> workers) {
+std::uint64_t PartCount::next(const BatchSplit& split, std::uint64_t step,
+                              std::span<const StepCost> workers) {
   // A script may compile each new size, so the number changes only for a clear gain.
   constexpr double kMinGain = 1.03;
   ++batches_;
@@ -49,7 +51,10 @@ std::uint64_t PartCount::next(const BatchSplit& split, std::span<const StepCost>
     if (!has_part_for_each_ || gain > kMinGain || gain < 1 / kMinGain)
       has_part_for_each_ = gain > 1;
   }
-  const std::uint64_t parts = has_part_for_each_.value_or(false) ? more : fewer;
+  // With n parts, the fastest worker has more iterations than the run has steps. A loop that counts
+  // them would stop early.
+  const bool may_count = step < split.counts_until;
+  const std::uint64_t parts = has_part_for_each_.value_or(false) && !may_count ? more : fewer;
   if (!is_probe()) return parts;
   // With many workers, the two choices are too similar. Smaller parts need no more memory.
   if (count > 3) return split.parts(2 * parts);

@@ -8,9 +8,10 @@
 #include "paceline/core/run_stats.h"
 
 // Under an asynchronous policy, n workers divide a batch into n parts. They then learn as much from
-// it as one machine does. With n - 1 parts the gradients are staler, which costs about 20% / (n -
-// 1) of the learning. But each part has a fixed cost in its pass and in its exchange. So the run
-// takes n - 1 parts if that saves more time than it costs learning (docs/explanation/learning.md).
+// it as one machine does. With one part fewer, the gradients are staler. That costs two workers a
+// fifth of the learning, and more workers less. But each part has a fixed cost in its pass and in
+// its exchange. So the run takes one part fewer if that saves more time than it costs learning
+// (docs/explanation/learning.md).
 namespace paceline::core::ps {
 
 // Chooses the number of parts of each batch of a script.
@@ -19,8 +20,9 @@ namespace paceline::core::ps {
 // have another number of parts.
 class PartCount {
  public:
-  // Call it once for each batch. `workers` are the costs of those that train now.
-  std::uint64_t next(const BatchSplit& split, std::span<const StepCost> workers);
+  // Call it once for each batch of the run. `workers` are the costs of those that train now.
+  std::uint64_t next(const BatchSplit& split, std::uint64_t step,
+                     std::span<const StepCost> workers);
 
  private:
   bool is_probe() const;

@@ -13,6 +13,7 @@ struct Cluster {
   std::uint32_t workers = 2;
   double fixed = 0;     // Share of a whole pass.
   double exchange = 0;  // seconds
+  std::uint64_t counts_until = 0;
 
   // Returns the number of batches with each number of parts.
   std::map<std::uint64_t, int> train(RunStats& stats) const {
@@ -24,7 +25,8 @@ struct Cluster {
     for (int batch = 0; batch < 100; ++batch) {
       std::vector<StepCost> known;
       for (const WorkerStats& worker : stats.workers) known.push_back(worker.cost);
-      const std::uint64_t parts = count.next({.positions = 24}, known);
+      const std::uint64_t parts = count.next({.positions = 24, .counts_until = counts_until},
+                                             static_cast<std::uint64_t>(batch), known);
       ++batches[parts];
       for (std::uint64_t part = 0; part < parts; ++part, ++turn) {
         const PushId push{{turn % workers}, 1, turn / workers};
@@ -46,6 +48,8 @@ TEST(PartCount, EachWorkerGetsAPartOfEachBatchUnlessSmallPartsAreExpensive) {
       {{.workers = 1, .fixed = 0.1}, 1},
       {{.workers = 2, .fixed = 0.1, .exchange = 0.05}, 2},
       {{.workers = 2, .fixed = 0.4}, 1},
+      {{.workers = 2, .counts_until = 100}, 1},
+      {{.workers = 2, .counts_until = 10}, 2},
       {{.workers = 2, .exchange = 0.5}, 1},
       {{.workers = 4, .exchange = 0.02}, 4},
       {{.workers = 4, .exchange = 0.3}, 3},

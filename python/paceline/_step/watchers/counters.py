@@ -43,8 +43,8 @@ def _policy_warning() -> str:
         ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
     return (
         f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may "
-        "differ from the run's steps. Files then get other numbers. A limit in steps ends late, unless the scheduler "
-        f"states its end or the run has --max-steps. To avoid that, {', or '.join(ways)}. "
+        "differ from the run's steps. Files then get other numbers. A limit in steps ends early or late, unless the "
+        f"scheduler states its end or the run has --max-steps. To avoid that, {', or '.join(ways)}. "
         f"If the loop depends on no counter, {advice.declaration()}"
     )
 
@@ -72,6 +72,8 @@ class CounterWatch(Watcher):
         self._setup, self._replica, self._cursor = setup, replica, cursor
         self._report = functools.lru_cache(backend.report) if backend.replicates else lambda *_: None
         self._report_count = functools.cache(functools.partial(backend.report, Effect.UNCHECKED, "own_count"))
+        self._backend = backend
+        self._own_count = replica.progress.step  # The first step, plus this worker's parts since.
         self._may_count = setup.has_own_loop and setup.depends_on_iteration_count
         self._shifts: Shifts = Shifts(setup, cursor, replica.progress.step, earlier._shifts if earlier else None)
         self._dependencies = Dependencies(setup, replica, cursor)
@@ -101,6 +103,7 @@ class CounterWatch(Watcher):
 
     def begin_window(self, step: Step) -> None:
         self._step = step
+        self._own_count += step.window.trains
         self._dependencies.begin_window()
         self._private.begin_window(self._dependencies.weights)
 
@@ -151,6 +154,7 @@ class CounterWatch(Watcher):
             self._check_private_state(cause)
 
     def break_loop(self, step: Step) -> None:
+        self._check_early_stop(step.window.step + 1)
         if step.is_aborted:
             text = "the script has left its loop in a step that the run had to repeat"
             # A worker's only micro-batch ends its window. Alone, the script may have left before that step's update.
@@ -168,6 +172,19 @@ class CounterWatch(Watcher):
             self._report_dependencies()
 
     # ---- private ----
+
+    def _check_early_stop(self, steps: int) -> None:
+        """Under a policy, a fast worker gets several parts of some batches. Its count then runs ahead of the run."""
+        settings = self._setup.settings
+        is_early = self._own_count > steps and not 0 < self._cursor.last_step <= steps
+        if settings.policy and settings.is_main_now and self._may_count and is_early:
+            text = (
+                f"the script has left its loop after {self._own_count} iterations, but the run has made only {steps} "
+                "steps. If the loop has stopped by its own count, it has stopped early: count with paceline.steps(), "
+                "or add --split-batches off"
+            )
+            for effect in (Effect.NOTE, Effect.UNCHECKED):
+                self._backend.report(effect, "early_stop", text)
 
     def _leave_dummy_window(self) -> None:
         """The script has been idle for an epoch, and now leaves its loop.
