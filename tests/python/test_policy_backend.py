@@ -491,3 +491,22 @@ def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, upd
         if batch.item() in updated:
             average.update_parameters(model)
     assert average.n_averaged == count and ("averaged_weights" in servers.doubts) == (count == 2)
+
+
+@pytest.mark.parametrize("epoch_steps, counts_until", [(10, 14), (7, None)])
+def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monkeypatch, epoch_steps, counts_until):
+    """This worker gets both halves of each batch. A training that ends inside an epoch asks for fewer parts."""
+    servers = FakeServers(range(100), {"step": 0, "epoch": 0})
+    monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
+    monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
+    model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(2 * epoch_steps), 2)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1)
+    session = Session(Settings(policy="asp"))
+    session.add(model, optimizer, lr_scheduler.CosineAnnealingLR(optimizer, 14))
+    LoaderLoop(session, loader, 1)
+    for count, _ in enumerate(loader, 1):
+        optimizer.step()
+        if count == 6:
+            break
+    assert json.loads(servers.worker.join.call_args.args[0])["start"].get("counts_until") == counts_until
+    assert "after 6 iterations, but the run has made only 3 steps" in servers.doubts["early_stop"]

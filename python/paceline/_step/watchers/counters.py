@@ -154,7 +154,7 @@ class CounterWatch(Watcher):
             self._check_private_state(cause)
 
     def break_loop(self, step: Step) -> None:
-        self._check_early_stop(step.window.step + 1)
+        self._check_early_stop(step.window.step + step.window.counts)
         if step.is_aborted:
             text = "the script has left its loop in a step that the run had to repeat"
             # A worker's only micro-batch ends its window. Alone, the script may have left before that step's update.
