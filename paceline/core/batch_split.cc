@@ -18,9 +18,8 @@ BatchSplit BatchSplit::of(const std::string& start) {
     return std::clamp<std::uint64_t>(found->get<std::uint64_t>(), 1, max_value);
   };
   const std::uint64_t positions = read("batch_positions", kMaxPositions);
-  const std::uint64_t counts_until =
-      said.contains("counts_until") ? read("counts_until", UINT64_MAX) : 0;
-  return {positions, read("least_part", positions), counts_until};
+  const bool may_count = said.contains("may_count") && said["may_count"] == true;
+  return {positions, read("least_part", positions), may_count};
 }
 
 std::uint64_t BatchSplit::parts(std::uint64_t workers) const {

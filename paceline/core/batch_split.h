@@ -12,8 +12,7 @@ namespace paceline::core {
 struct BatchSplit {
   std::uint64_t positions = 1;
   std::uint64_t min_part = 1;  // Minimum number of positions in a part.
-  // The script's loop may stop by its own count of iterations before this step. 0 means never.
-  std::uint64_t counts_until = 0;
+  bool may_count = false;      // The script's loop may stop by its own count of iterations.
 
   // Reads protocol::Join::start. Checkpoints and statistics have that text too.
   static BatchSplit of(const std::string& start);

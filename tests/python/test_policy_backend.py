@@ -474,8 +474,10 @@ def test_max_steps_ends_the_training_where_a_resume_can_continue(monkeypatch, ca
     assert len(script.train(5, interval="epoch")) == 8 and caplog.text.count("reached --max-steps 15") == 1
     progress = script.session.progress
     assert (progress.updates, progress.epoch, script.scheduler.last_epoch) == (15, 1, 1)
+    script.train(2000)
+    monkeypatch.setattr("paceline._step.step_limit._MAX_IDLE_SECONDS", 0)
     with pytest.raises(InvalidArgument, match="waits for more steps"):
-        script.train(2000)
+        script.train(1)
 
 
 @pytest.mark.parametrize(
@@ -493,13 +495,12 @@ def test_an_average_gets_the_steps_of_other_workers_or_is_named(monkeypatch, upd
     assert average.n_averaged == count and ("averaged_weights" in servers.doubts) == (count == 2)
 
 
-@pytest.mark.parametrize("epoch_steps, counts_until", [(10, 14), (7, None)])
-def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monkeypatch, epoch_steps, counts_until):
-    """This worker gets both halves of each batch. A training that ends inside an epoch asks for fewer parts."""
+def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monkeypatch):
+    """This worker gets both halves of each batch."""
     servers = FakeServers(range(100), {"step": 0, "epoch": 0})
     monkeypatch.setattr(policy, "PolicyWorker", servers.worker)
     monkeypatch.setattr("paceline._state.instances.of", lambda *_: [])
-    model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(2 * epoch_steps), 2)
+    model, loader = torch.nn.Linear(1, 1), torch.utils.data.DataLoader(range(20), 2)
     optimizer = torch.optim.SGD(model.parameters(), lr=1)
     session = Session(Settings(policy="asp"))
     session.add(model, optimizer, lr_scheduler.CosineAnnealingLR(optimizer, 14))
@@ -508,5 +509,5 @@ def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monk
         optimizer.step()
         if count == 6:
             break
-    assert json.loads(servers.worker.join.call_args.args[0])["start"].get("counts_until") == counts_until
+    assert json.loads(servers.worker.join.call_args.args[0])["start"]["may_count"]
     assert "after 6 iterations, but the run has made only 3 steps" in servers.doubts["early_stop"]

@@ -34,7 +34,7 @@ class GradientNorms {
   const Strategy& strategy_;
   double count_ = 0;
   double usual_ = 0;  // Moving average.
-  double peak_ = 1;   // Largest norm. It follows a sudden rise only slowly.
+  double peak_ = 1;   // Largest norm of the first pushes. It follows a rise only slowly.
   double last_ = 0;
   bool was_huge_ = false;
   bool has_diverged_ = false;

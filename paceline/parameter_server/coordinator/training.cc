@@ -162,7 +162,7 @@ void Training::watch_norms(std::span<const PendingPush> pushes) {
     if (!norms_.take(push)) continue;
     raise_alert(metrics_.stats(), out_, AlertKind::Divergence, push.id.worker,
                 cat("training seems to diverge after ", ledger_.applied_units(), " ",
-                    options_.unit(), ": the gradients are far larger than ever before"),
+                    options_.unit(), ": the gradients are far larger than at the start"),
                 norms_.remedy());
   }
 }

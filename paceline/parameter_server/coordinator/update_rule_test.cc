@@ -156,6 +156,10 @@ TEST_F(SpikeTest, ARunThatDivergesUnderSgdRecommendsClipping) {
     ASSERT_THAT(stats().alerts, SizeIs(1));
     EXPECT_EQ(stats().alerts[0].fix.find("clip_spikes") != std::string::npos, name == "sgd");
   }
+  std::vector<double> slow{1};
+  while (slow.size() < 400) slow.push_back(1.03 * slow.back());
+  push(slow);
+  EXPECT_THAT(stats().alerts, SizeIs(1));
 }
 
 // Three of four push and all die: once they had moved the model four times too far.

@@ -286,7 +286,7 @@ class PolicyBackend:
                 "least_part": self._enrollment.min_part,
                 "shuffling": _shuffling_text(self._replica.order),
                 "batching": self._enrollment.batching,
-                **self._counting(),
+                "may_count": self._enrollment.auditing.may_count,
             },
             "scalars": scalars,
             "profile": self._enrollment.profile,
@@ -295,14 +295,6 @@ class PolicyBackend:
         }
         groups = [Hyperparameters(**config) for config in servers.configs]
         return PolicyWorker.join(json.dumps(description), groups, to_dlpack(vectors))
-
-    def _counting(self) -> dict[str, int]:
-        """If the training ends inside an epoch, a loop that may keep a count probably stops by that count."""
-        progress, limit, epoch_steps = self._replica.progress, self._limit(), self._enrollment.epoch_steps
-        ends_with_epoch = epoch_steps and (limit - progress.epoch_start) % epoch_steps == 0
-        if not self._enrollment.auditing.may_count or limit <= progress.run_start or ends_with_epoch:
-            return {}
-        return {"counts_until": limit - progress.run_start}
 
     def _adopt_start(self) -> None:
         """The stream begins where the run's first script began.

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import enum
 import functools
+import time
 
 from paceline._base import advice
 from paceline._base.backend import Backend, Effect
@@ -21,7 +22,9 @@ from paceline._step.setup import Setup
 from paceline._step.window import Kind, Window
 from paceline.errors import InvalidArgument
 
-_MAX_IDLE_EPOCHS = 1000  # Epochs that a loop may have left at --max-steps.
+# A loop that goes on beyond both limits after --max-steps waits for steps that never come.
+_MAX_IDLE_EPOCHS = 1000
+_MAX_IDLE_SECONDS = 300
 
 
 class AtLimit(enum.Enum):
@@ -42,6 +45,7 @@ class StepLimit:
         self._first_step = self._progress.step
         self._seen_step = self._first_step  # Value of `paceline.steps()` after the last window.
         self._own_steps = 0  # Steps in which this worker has had a part.
+        self._trained_at = time.monotonic()  # Time of the last window before the limit.
         self._dummies = 0  # Dummies at the limit.
         self._has_ended_loop = False  # Whether a loop has ended at the end of the schedule.
 
@@ -66,7 +70,10 @@ class StepLimit:
         self._own_steps += window.counts
         self._dummies += window.kind is Kind.PAST_LIMIT
         self._seen_step = window.step + window.counts
-        if self._setup.last_step and self._dummies > self._setup.last_step + _MAX_IDLE_EPOCHS:
+        if window.kind is not Kind.PAST_LIMIT:
+            self._trained_at = time.monotonic()
+        is_idle = time.monotonic() - self._trained_at >= _MAX_IDLE_SECONDS
+        if self._setup.last_step and self._dummies > self._setup.last_step + _MAX_IDLE_EPOCHS and is_idle:
             raise InvalidArgument(
                 f"--max-steps has ended the training at step {self.step}, and the script's loop waits for more steps",
                 "give the script the same limit",

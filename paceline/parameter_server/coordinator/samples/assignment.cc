@@ -194,9 +194,11 @@ class StepsOnDemand final : public PartsOnDemand {
     const Batch free = ledger_.peek(worker, has_others());
     if (free.count > 0 && free.begin >= batch_end_) {
       batch_end_ = (free.begin / step_size() + 1) * step_size();
-      parts_ = part_count_.next(roster_.split(), free.begin / step_size(), costs());
+      parts_ = part_count_.next(roster_.split(), costs());
     }
-    return PartsOnDemand::lease(worker);
+    const std::optional<Batch> part = PartsOnDemand::lease(worker);
+    if (part) part_count_.leased(worker);
+    return part;
   }
 
   void hold_back(std::vector<PendingPush>& pushes) override {

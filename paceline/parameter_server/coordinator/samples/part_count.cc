@@ -37,8 +37,9 @@ std::optional<double> mean_fixed_share(std::span<const StepCost> workers) {
 // nothing.
 bool PartCount::is_probe() const { return batches_ == 4 || batches_ % 128 == 32; }
 
-std::uint64_t PartCount::next(const BatchSplit& split, std::uint64_t step,
-                              std::span<const StepCost> workers) {
+void PartCount::leased(WorkerId worker) { max_parts_ = std::max(max_parts_, ++parts_[worker]); }
+
+std::uint64_t PartCount::next(const BatchSplit& split, std::span<const StepCost> workers) {
   // A script may compile each new size, so the number changes only for a clear gain.
   constexpr double kMinGain = 1.03;
   ++batches_;
@@ -51,10 +52,11 @@ std::uint64_t PartCount::next(const BatchSplit& split, std::uint64_t step,
     if (!has_part_for_each_ || gain > kMinGain || gain < 1 / kMinGain)
       has_part_for_each_ = gain > 1;
   }
-  // With n parts, the fastest worker has more iterations than the run has steps. A loop that counts
-  // them would stop early.
-  const bool may_count = step < split.counts_until;
-  const std::uint64_t parts = has_part_for_each_.value_or(false) && !may_count ? more : fewer;
+  // Each part is an iteration of a worker's loop. If the loop counts them, that count must not get
+  // ahead of the run's steps, or the script would stop early. A worker may get two parts of this
+  // batch.
+  const bool is_too_fast = split.may_count && max_parts_ + 2 > batches_;
+  const std::uint64_t parts = has_part_for_each_.value_or(false) && !is_too_fast ? more : fewer;
   if (!is_probe()) return parts;
   // With many workers, the two choices are too similar. Smaller parts need no more memory.
   if (count > 3) return split.parts(2 * parts);

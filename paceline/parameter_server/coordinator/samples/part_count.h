@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <span>
 
@@ -21,13 +22,15 @@ namespace paceline::core::ps {
 class PartCount {
  public:
   // Call it once for each batch of the run. `workers` are the costs of those that train now.
-  std::uint64_t next(const BatchSplit& split, std::uint64_t step,
-                     std::span<const StepCost> workers);
+  std::uint64_t next(const BatchSplit& split, std::span<const StepCost> workers);
+  void leased(WorkerId worker);  // The worker has got a part.
 
  private:
   bool is_probe() const;
 
   std::uint64_t batches_ = 0;
+  std::map<WorkerId, std::uint64_t> parts_;  // Parts that each worker has got.
+  std::uint64_t max_parts_ = 0;
   std::optional<bool> has_part_for_each_;  // Null until the fixed cost of some worker is known.
 };
 

@@ -13,7 +13,6 @@ struct Cluster {
   std::uint32_t workers = 2;
   double fixed = 0;     // Share of a whole pass.
   double exchange = 0;  // seconds
-  std::uint64_t counts_until = 0;
 
   // Returns the number of batches with each number of parts.
   std::map<std::uint64_t, int> train(RunStats& stats) const {
@@ -25,8 +24,7 @@ struct Cluster {
     for (int batch = 0; batch < 100; ++batch) {
       std::vector<StepCost> known;
       for (const WorkerStats& worker : stats.workers) known.push_back(worker.cost);
-      const std::uint64_t parts = count.next({.positions = 24, .counts_until = counts_until},
-                                             static_cast<std::uint64_t>(batch), known);
+      const std::uint64_t parts = count.next({.positions = 24}, known);
       ++batches[parts];
       for (std::uint64_t part = 0; part < parts; ++part, ++turn) {
         const PushId push{{turn % workers}, 1, turn / workers};
@@ -48,8 +46,6 @@ TEST(PartCount, EachWorkerGetsAPartOfEachBatchUnlessSmallPartsAreExpensive) {
       {{.workers = 1, .fixed = 0.1}, 1},
       {{.workers = 2, .fixed = 0.1, .exchange = 0.05}, 2},
       {{.workers = 2, .fixed = 0.4}, 1},
-      {{.workers = 2, .counts_until = 100}, 1},
-      {{.workers = 2, .counts_until = 10}, 2},
       {{.workers = 2, .exchange = 0.5}, 1},
       {{.workers = 4, .exchange = 0.02}, 4},
       {{.workers = 4, .exchange = 0.3}, 3},
@@ -59,6 +55,26 @@ TEST(PartCount, EachWorkerGetsAPartOfEachBatchUnlessSmallPartsAreExpensive) {
     EXPECT_GE(cluster.train(stats)[parts], 85) << cluster.workers << " " << cluster.exchange;
     for (const WorkerStats& worker : stats.workers)
       EXPECT_NEAR(worker.cost.exchange, cluster.exchange, 1e-6);
+  }
+}
+
+// The first worker takes three parts of four.
+TEST(PartCount, ALoopThatMayCountItsIterationsNeverGetsAheadOfTheRun) {
+  const std::vector<StepCost> costs{{.batch = 1, .fixed = 0}, {.batch = 3, .fixed = 0}};
+  for (const bool may_count : {false, true}) {
+    PartCount count;
+    int turn = 0;
+    int iterations = 0;
+    for (int batch = 1; batch <= 150; ++batch) {
+      for (auto left = count.next({.positions = 24, .may_count = may_count}, costs); left > 0;
+           --left) {
+        const bool is_first = ++turn % 4 > 0;
+        count.leased({is_first ? 0U : 1U});
+        iterations += is_first ? 1 : 0;
+      }
+      EXPECT_TRUE(!may_count || iterations <= batch) << batch;
+    }
+    EXPECT_GT(iterations, may_count ? 145 : 220) << "the other batches are halves";
   }
 }
 

@@ -43,8 +43,8 @@ def _policy_warning() -> str:
         ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
     return (
         f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may "
-        "differ from the run's steps. Files then get other numbers. A limit in steps ends early or late, unless the "
-        f"scheduler states its end or the run has --max-steps. To avoid that, {', or '.join(ways)}. "
+        "differ from the run's steps. Files then get other numbers. A limit in steps can end early, or late if the "
+        f"scheduler states no end and the run has no --max-steps. To avoid that, {', or '.join(ways)}. "
         f"If the loop depends on no counter, {advice.declaration()}"
     )
 
