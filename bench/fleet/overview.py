@@ -149,7 +149,7 @@ def difference(value: float, baseline: float, below: str, above: str) -> str:
 
 def tuning_table() -> str:
     best = tune.best_learning_rate()
-    lines = [[f"**{lr}**" if lr == best else str(lr), with_seeds(each)] for lr, each in tune.saved_losses().items()]
+    lines = [[f"**{lr}**" if lr == best else str(lr), with_seeds(runs)] for lr, runs in tune.saved_losses().items()]
     return live.table(["peak learning rate", "final loss of one machine"], lines) + "\n"
 
 

@@ -29,7 +29,7 @@ SETTINGS = {
 }  # fmt: skip
 LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": "bf16", "sync.take_over": False}
 LOCKSTEP |= {"sync.exchange": "tls"}
-SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True, "train.max_steps": 7}
+SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True, "optimizer.clip_spikes": 2.5, "train.max_steps": 7}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
 OTHERS = {
