@@ -511,3 +511,17 @@ def test_a_loop_that_counts_parts_of_batches_does_not_stop_early_in_silence(monk
             break
     assert json.loads(servers.worker.join.call_args.args[0])["start"]["may_count"]
     assert "after 6 iterations, but the run has made only 3 steps" in servers.doubts["early_stop"]
+
+
+@pytest.mark.parametrize("answers, steps", [([Answer.STATE], 1), ([Answer.STATE, Answer.WAIT], 0)])
+def test_the_scripts_state_includes_a_step_that_the_servers_have_applied(monkeypatch, answers, steps):
+    """The run asks for the state while the script waits in its step. After WAIT, no new weights have come."""
+    model = torch.nn.Linear(1, 1)
+    session, servers = connect(monkeypatch, [0, 1, 2], model, optimizer := torch.optim.SGD(model.parameters()), rank=0)
+    session.begin_iteration(session.next_window().iterations[0])
+    pending, given = list(answers), []
+    servers.worker.next = lambda until: (pending.pop(0), (0, 0)) if pending else servers.next(until)
+    monkeypatch.setattr(session.replica, "snapshot", lambda step, *_, **__: given.append(step))
+    optimizer.step()
+    session.next_window()
+    assert given == [steps]

@@ -375,7 +375,8 @@ class PolicyBackend:
             self._skip(seconds)
         else:
             self._push_gradient(unscaling, weight, seconds)
-        self._await_position(ENDLESS)  # The script finds the new weights after its step, as it does alone.
+        # The script finds the new weights after its step, as it does alone.
+        self._await_position(ENDLESS, is_in_step=True)
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
     def _note_hyperparameters(self) -> None:
@@ -409,22 +410,24 @@ class PolicyBackend:
             self._timing_due = now + _TIMING_EVERY
             self._worker.report_timing(self._side_seconds, now - self._began)
 
-    def _await_position(self, until: int) -> Answer:
+    def _await_position(self, until: int, is_in_step: bool = False) -> Answer:
         def ask_for_batch() -> Answer:
             answer, self._batch = self._worker.next(until * self._step_positions)
             return answer
 
-        answer = self._ask(ask_for_batch)
+        answer = self._ask(ask_for_batch, is_in_step)
         self._resumed = time.perf_counter()
         if answer is Answer.OVER:
             self._is_over = True
             raise process.ending(self._settings.is_main_now, self._worker.ending())
         return answer
 
-    def _ask(self, question: Callable[[], Answer]) -> Answer:
+    def _ask(self, question: Callable[[], Answer], is_in_step: bool = False) -> Answer:
         """Calls `question` until the session has something to do.
 
-        Meanwhile it serves the run's requests for the replica.
+        Meanwhile it serves the run's requests for the replica. Inside `optimizer.step()`, the servers may have applied
+        the step already, while the script's averages and its loss scale still lack it. So a request waits there until
+        the step has ended, or until no new weights come.
         """
         if self._has_unreported_end:
             self._has_unreported_end = False
@@ -432,11 +435,14 @@ class PolicyBackend:
             self._guard.compare()
             self._skip(seconds)
         while True:
+            if not is_in_step:
+                self._state.give_if_wanted()
             match answer := question():
                 case Answer.WAIT:
+                    self._state.give_if_wanted()
                     saving.show_wait()
                 case Answer.STATE:
-                    self._state.give()
+                    self._state.is_wanted = True
                 case Answer.READ:  # The first parameters have one shard.
                     self._replica.model.read(self._replica.model.view(*self._worker.shards()))
                     self._worker.done()

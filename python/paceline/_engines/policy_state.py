@@ -45,6 +45,7 @@ class PolicyState:
         self._worker, self._replica, self._servers, self._fetch = worker, replica, servers, fetch
         self._create_buffer = functools.partial(StateBuffer.create, settings.folder)
         self._is_sound = False  # Whether the replica may replace the state that the run has.
+        self.is_wanted = False  # Whether the run waits for the state.
         self._hooks = contextlib.ExitStack()
         self._next_offer = 0.0  # By `time.monotonic`.
 
@@ -61,8 +62,13 @@ class PolicyState:
         self._add_hooks()
         return packed is not None
 
+    def give_if_wanted(self) -> None:
+        if self.is_wanted:
+            self.give()
+
     def give(self) -> None:
         """Answers the run's request. Inside `optimizer.step()`, the replica is still that of before the step."""
+        self.is_wanted = False
         began, progress, packed = time.monotonic(), self._replica.progress, None
         if self._is_sound:
             with self._without_hooks():
