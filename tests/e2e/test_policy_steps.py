@@ -216,9 +216,12 @@ print(*validated)
 @pytest.mark.full
 @pytest.mark.parametrize("framework", WHOLE_STEPS)
 def test_each_whole_batch_is_one_step_of_the_framework(tmp_path, framework):
-    """Under ssp:0, two workers take turns however busy the machine is. The second one usually makes the last step."""
+    """Under ssp:0, two workers take turns however busy the machine is. The second one usually makes the last step.
+
+    Their speeds are similar, because a much slower worker gets no samples this close to the end of a run.
+    """
     words, summary, weights = run(
-        tmp_path, WHOLE_STEPS[framework], "-n", 2, "--step-floor-ms", "0,100", engine=["--sync", "ssp:0"]
+        tmp_path, WHOLE_STEPS[framework], "-n", 2, "--step-floor-ms", "80,100", engine=["--sync", "ssp:0"]
     )
     counts = weights["weight"][weights["weight"] != 0]
     assert len(counts) == 40 and counts.median() == pytest.approx(-1, abs=1e-5) and min(summary["steps"]) > 10
