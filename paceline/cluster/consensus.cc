@@ -518,6 +518,7 @@ void Consensus::advance() {
     std::optional<ClusterMap> next = next_voters();
     if (!next) break;
     append(std::move(*next));
+    voters_changed_ = latest_.stamp;
   }
   const Time heard = committed_.needs_majority ? quorum_heard() : Time::max();
   if (heard == Time::max()) {
@@ -560,6 +561,7 @@ bool Consensus::answers(const Host& host) const {
 
 // Returns the map with one voter more or less, if the voters should change.
 std::optional<ClusterMap> Consensus::next_voters() const {
+  if (const Host* const host = tied_voter()) return with_vote(latest_, host->id, false);
   if (!may_propose()) return must_undo() ? std::optional(committed_) : std::nullopt;
   if (const Host* const host = needless_voter()) return with_vote(latest_, host->id, false);
 
@@ -607,6 +609,22 @@ bool Consensus::must_undo() const {
            return host.votes && before != nullptr && !before->votes &&
                   silence(now_, host.id) >= options_.election_timeout;
          }) != nullptr;
+}
+
+// Returns a silent voter if exactly half of the voters answer, or else null. Without that voter,
+// this half is a majority. The other half cannot elect a leader, with or without it.
+//
+// This is an ordinary change of one voter, which counts before it is committed. So it needs what
+// Raft demands for each change: a committed map of this term, and no other open change.
+const Host* Consensus::tied_voter() const {
+  if (!committed_.needs_majority || committed_.stamp.term != term_) return nullptr;
+  if (voters_changed_ > committed_.stamp) return nullptr;
+  const auto is_silent = [&](const Host& host) {
+    return host.votes && silence(now_, host.id) >= options_.election_timeout;
+  };
+  const auto is_with_leader = [&](const Host& host) { return host.votes && answers(host); };
+  const auto with = static_cast<std::size_t>(std::ranges::count_if(latest_.hosts, is_with_leader));
+  return 2 * with == count_voters(latest_) ? find_peer(is_silent) : nullptr;
 }
 
 // Returns a host that should lose its vote, or null. The leader removes a voter only if most of the

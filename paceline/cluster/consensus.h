@@ -31,6 +31,7 @@ struct ConsensusOptions {
 //
 // It also decides who votes: the trusted hosts that are active. A lost host keeps its vote while
 // the run has three voters or fewer. No vote is taken away unless most other voters answer.
+// If exactly half of the voters answer the leader, it takes the vote of a silent one, and goes on.
 //
 // A message to a new peer costs a TLS handshake. If all hosts of a large run called each other when
 // the leader is late, these handshakes would keep any leader from being heard. So there a host
@@ -136,6 +137,7 @@ class Consensus {
   bool answers(const Host& host) const;
   std::optional<ClusterMap> next_voters() const;
   bool must_undo() const;
+  const Host* tied_voter() const;
   const Host* needless_voter() const;
   void delay_election(Duration min_delay);
   Duration wait_for_turn() const;
@@ -149,6 +151,7 @@ class Consensus {
   std::optional<HostId> voted_for_;
   ClusterMap latest_;
   ClusterMap committed_;
+  Stamp voters_changed_;  // The last map with which this host has changed the voters.
   // The leader last heard, at `bound_since_`. This host helps no other host for an election
   // timeout.
   std::optional<HostId> leader_;

@@ -196,6 +196,36 @@ TEST(Consensus, AHostThatChangesSidesMakesNoSecondLeader) {
   EXPECT_EQ(hosts.leased(), Ids{0});
 }
 
+TEST(Consensus, OnlyTheHalfWithTheLeaderGoesOn) {
+  for (const Ids& half : {Ids{0, 2}, Ids{0, 1, 5}}) {
+    Hosts hosts(2 * static_cast<std::uint32_t>(half.size()));
+    hosts.cut(half);
+    hosts.run(2 * kOptions.election_timeout);
+    EXPECT_EQ(hosts.leased(), Ids{0});
+    hosts.run(60s);
+    EXPECT_EQ(hosts.leased(), Ids{0});
+  }
+}
+
+// Hosts 2, 3 and 4 are a majority of the five voters that the leader has proposed. A second change
+// would make hosts 0 and 1 a majority too.
+TEST(Consensus, ALeaderBreaksNoTieWhileAChangeOfTheVotersIsOpen) {
+  Hosts hosts(4);
+  bool is_cut = false;
+  hosts.passes = [&](HostId from, HostId to) {
+    const Host* const fifth = hosts[0].latest().find(4);
+    const bool proposes = fifth != nullptr && fifth->votes;
+    is_cut |= proposes;
+    // The proposal reaches the other side, and no answer comes back.
+    return !is_cut || (from == 0 && proposes) || (from < 2) == (to < 2);
+  };
+  hosts.join(4);
+  hosts.run(60s);
+  ASSERT_TRUE(is_cut);
+  ASSERT_EQ(hosts.leased().size(), 1U);
+  EXPECT_GE(*hosts.leased().begin(), 2U);
+}
+
 TEST(Consensus, ALeaderThatHasSleptNeedsNewAnswersForItsLease) {
   Hosts hosts(3);
   hosts.cut({0});
