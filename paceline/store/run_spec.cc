@@ -659,18 +659,9 @@ std::string to_toml(const RunSpec& config) {
   return out;
 }
 
-namespace {
-
-// On partitioned data, BSP is the repetition code without stragglers.
-std::string code_of(const RunSpec& config) {
-  if (config.code.scheme != "none") return config.code.scheme;
-  return config.data.partitions > 1 && config.sync.policy == "bsp" ? "frc:s=0" : "";
-}
-
-}  // namespace
-
 bool RunSpec::splits_data() const {
-  return data.partitions > 1 && core::ps::is_repetition_code(code_of(*this));
+  if (data.partitions < 2) return false;
+  return code.scheme == "none" ? sync.policy == "bsp" : core::ps::is_repetition_code(code.scheme);
 }
 
 core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
@@ -705,7 +696,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.timeouts.server = from_seconds(cluster.server_timeout) + std::chrono::seconds(10);
   options.timeouts.save = from_seconds(config.run.save_timeout);
   options.data_partitions = config.data.partitions;
-  options.code = code_of(config);
+  if (config.code.scheme != "none") options.code = config.code.scheme;
   options.compression = config.sync.compression_type();
   if (config.sync.compression) options.compression_rank = config.sync.compression->rank;
   options.takes_over = config.sync.take_over;

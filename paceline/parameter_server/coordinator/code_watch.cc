@@ -26,12 +26,12 @@ std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
   const auto regroup = [](std::string why) {
     return Stop{.why = std::move(why), .successor = Successor::Coordinator};
   };
-  const Duration timeout = options_.splits_data() ? kWaitForHolder : options_.timeouts.workers;
+  const Duration timeout = strategy_.splits_data() ? kWaitForHolder : options_.timeouts.workers;
   const bool is_stuck = out_.now() - owed_at_ > timeout;
   if (is_stuck || !group_.works_with(living)) {
-    if (options_.splits_data()) return regroup("the partitions go to other workers");
+    if (strategy_.splits_data()) return regroup("the partitions go to other workers");
     return regroup(cat(group_.coding().spec, " of ", group_.workers().size(),
-                       " workers has lost more than ", group_.code()->stragglers()));
+                       " workers has lost more than ", group_.code().stragglers()));
   }
   // A change discards the running step. So one that can wait comes right after an update.
   if (has_stepped && could_grow()) return regroup("the gradient code can employ more workers");
@@ -54,14 +54,14 @@ bool CodeWatch::could_grow() {
     return false;
   }
   is_examined_ = true;
-  return group_.is_worse_than(strategy_.group_of(ready_), ready_);
+  return group_.could_improve(ready_);
 }
 
 void CodeWatch::take_ranks(const std::vector<std::uint32_t>& ranks) {
   if (has_warned_ || ranks == ranks_) return;
   ranks_ = ranks;
   const auto warning =
-      group_.code()->no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
+      group_.code().no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
   has_warned_ = warning.has_value();
   if (warning) out_.log(Level::Warning, *warning);
 }

@@ -32,7 +32,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       failures_(out_, roster_, metrics_),
       detector_(options_, out_, roster_),
       checkpointer_(options_, out_, roster_, strategy_, log_, scripts_, metrics_.stats()),
-      admission_({options_, out_, roster_, detector_, metrics_.stats()}) {
+      admission_({options_, out_, roster_, strategy_, detector_, metrics_.stats()}) {
   metrics_.resize(roster_.slots());
   startup_.emplace(
       Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
@@ -635,7 +635,6 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   }
   const std::optional<Admission::Admitted> admitted = admission_.admit(worker, join);
   if (!admitted) return;
-  strategy_.holders().take(worker, *roster_.machines().of(worker), join.partitions);
   if (admitted->replaces) {
     failures_.note(failure_of(worker_node(worker), FailureCause::Connection,
                               "it came back before it was missed"));

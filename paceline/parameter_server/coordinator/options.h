@@ -62,7 +62,8 @@ struct CoordinatorOptions {
   // A gradient code with its options, or empty. The code is drawn from `seed`, for the workers that
   // the run has. With a code the policy is bsp, and the code says when a superstep is over.
   std::string code;
-  std::uint32_t data_partitions = 1;
+  std::uint32_t data_partitions =
+      1;  // Of C++ workers. A script names its partitions when it joins.
   CheckpointOptions checkpoints;
   RunHistory history;
   // Weights of another run, with which this run begins. If null, a worker makes the first weights.
@@ -78,8 +79,6 @@ struct CoordinatorOptions {
   const Checkpoint* model_for_servers() const {
     return history.resume ? history.resume.get() : initial_model.value_or(nullptr).get();
   }
-  // A worker may hold only some partitions of the data (ADR 32).
-  bool splits_data() const { return data_partitions > 1 && is_repetition_code(code); }
   std::string_view unit() const {
     return stream_unit == StreamUnit::Batches ? "batches" : "samples";
   }

@@ -110,7 +110,7 @@ std::string SlowdownWatch::other_cause(WorkerId fastest, double seconds) const {
   const Work& work = window_->workers.at(fastest);
   const double waited = to_seconds(stats_.workers[fastest.value].waited - work.waited_before);
   const double exchanged = seconds - waited - work.compute_seconds;
-  if (options_.splits_data() && waited > exchanged)
+  if (strategy_.splits_data() && waited > exchanged)
     return "That worker waits for the slowest group. Give that group's partitions to a faster host";
   if (!options_.code.empty() && work.compute_seconds > seconds / 2)
     return "The gradient code's extra computation is the limit. Try more workers, or no code";

@@ -22,7 +22,7 @@ Stop servers_disagree() {
 bool has_workers_for_code(const Strategy& strategy, const Roster& roster) {
   if (!strategy.group()) return false;
   const CodeGroup& group = *strategy.group();
-  if (!group.coding().partitions.empty()) {
+  if (strategy.splits_data()) {
     // This code is that of the last coordinator. A spare worker may be the reason for a new one.
     const auto is_spare = [&](WorkerId id) { return !roster.has_ended(id) && !group.has(id); };
     return group.works_with(roster.ready_workers()) &&
@@ -94,7 +94,7 @@ Status Startup::check_initial_model(const protocol::Join& join) const {
 
 std::optional<Stop> Startup::take(std::uint32_t server, const protocol::Register& message) {
   if (options_.history.term > 0 && !has_examined_servers_ && !recovery_.knows_a_code())
-    strategy_.adopt(message.coding);
+    strategy_.adopt(message);
   recovery_.take(server, message);
   if (options_.history.term == 0 || !roster_.all_registered()) return std::nullopt;
   if (std::exchange(has_examined_servers_, true)) return std::nullopt;
@@ -152,12 +152,11 @@ Startup::Outcome Startup::begin() {
       strategy_.group() && !ready.empty() && !lacks_partitions()) {
     const CodeGroup& group = *strategy_.group();
     const bool has_spare = !std::ranges::all_of(ready, [&](WorkerId id) { return group.has(id); });
-    if (!group.works_with(ready) ||
-        (has_spare && group.is_worse_than(strategy_.group_of(ready), ready))) {
-      regroup(strategy_.group_of(ready));
+    if (!group.works_with(ready) || (has_spare && group.could_improve(ready))) {
+      regroup(group.remake(ready));
       return Waiting{};
     }
-    if (const auto warning = group.weakness(options_)) out_.log(Level::Warning, *warning);
+    if (const auto warning = group.weakness()) out_.log(Level::Warning, *warning);
   }
   if (recovery_.have_servers_trained() && !options_.history.resume &&
       recovery_.do_servers_disagree()) {
@@ -167,9 +166,9 @@ Startup::Outcome Startup::begin() {
   return Waiting{};
 }
 
-void Startup::regroup(CodeGroup group) {
-  out_.log(Level::Info, cat("the gradient code is now ", group.coding().spec, " of ",
-                            group.workers().size(), " workers"));
+void Startup::regroup(std::unique_ptr<CodeGroup> group) {
+  out_.log(Level::Info, cat("the gradient code is now ", group->coding().spec, " of ",
+                            group->coding().workers, " workers"));
   for (WorkerId id{0}; id.value < roster_.slots(); ++id.value) {
     recovery_.disown(id);
     recovery_.stop_awaiting(id);

@@ -60,7 +60,7 @@ class Startup {
   std::optional<Stop> give_up_restored_run(const std::optional<Stop>& requested);
   bool awaits_evaluator() const;
   Outcome begin();
-  void regroup(CodeGroup group);
+  void regroup(std::unique_ptr<CodeGroup> group);
   void stop_awaiting_other_hosts();
   Stop give_up() const;
 

@@ -168,7 +168,7 @@ void Training::watch_norms(std::span<const PendingPush> pushes) {
 }
 
 void Training::compare_with_one_machine(const protocol::Update& update) {
-  if (update.weight == 0 || options_.splits_data()) return;  // One machine makes the same steps.
+  if (update.weight == 0 || strategy_.splits_data()) return;  // One machine makes the same steps.
   const bool has_whole_batches =
       !roster_.split().is_split() && (update.share < 1 || update.largest < update.weight);
   if (has_whole_batches && strategy_.policy().is_asynchronous()) {

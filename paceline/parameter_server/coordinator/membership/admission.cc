@@ -11,6 +11,7 @@ Admission::Admission(Parts parts)
     : options_(parts.options),
       out_(parts.out),
       roster_(parts.roster),
+      strategy_(parts.strategy),
       detector_(parts.detector),
       stats_(parts.stats),
       restored_at_(options_.servers) {}
@@ -91,6 +92,8 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
   stats_.start = roster_.start();
   const bool was_in = roster_.is_in(worker);
   const auto [status, incarnation] = roster_.admit(worker, join, out_.now());
+  // The first script's partitions decide the code that the servers get.
+  if (incarnation != 0) strategy_.take(worker, *roster_.machines().of(worker), join.partitions);
   configure_all();
   if (status == Roster::JoinStatus::Replaced) {
     refuse(node, cat("another process took the slot of ", to_string(node)));

@@ -18,6 +18,7 @@ class Admission {
     const CoordinatorOptions& options;
     Outbox& out;
     Roster& roster;
+    Strategy& strategy;
     const FailureDetector& detector;
     RunStats& stats;
   };
@@ -59,6 +60,7 @@ class Admission {
   const CoordinatorOptions& options_;
   Outbox& out_;
   Roster& roster_;
+  Strategy& strategy_;
   const FailureDetector& detector_;
   RunStats& stats_;
   // [servers] The number of the last ping before the server got its part of the checkpoint.

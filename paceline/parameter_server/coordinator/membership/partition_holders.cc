@@ -1,34 +1,8 @@
 #include "paceline/parameter_server/coordinator/membership/partition_holders.h"
 
 #include <algorithm>
-#include <numeric>
-
-#include "paceline/base/text.h"
 
 namespace paceline::core::ps {
-
-Status PartitionHolders::check(const CoordinatorOptions& options,
-                               const protocol::Join& join) const {
-  const auto& [sizes, held] = join.partitions;
-  if (const std::size_t count = std::max<std::size_t>(sizes.size(), 1);
-      count != options.data_partitions) {
-    return fail(Code::InvalidArgument,
-                cat("its data has ", count, count == 1 ? " partition" : " partitions",
-                    ", but data.partitions is ", options.data_partitions),
-                cat("give it the run's data, or start the run with --set data.partitions=", count));
-  }
-  if (sizes.empty()) return {};
-  const bool adds_up = std::reduce(sizes.begin(), sizes.end()) == join.dataset_size;
-  if (!adds_up || (!sizes_.empty() && sizes != sizes_)) {
-    return fail(Code::InvalidArgument, "its partitions have other sizes than those of the run",
-                "give all machines partitions of the same data set");
-  }
-  if (options.splits_data() || held.size() == sizes.size()) return {};
-  return fail(Code::InvalidArgument,
-              cat("it holds ", held.size(), " of ", sizes.size(),
-                  " partitions, and this run's method needs all partitions on each host"),
-              "copy the others to it, or train with --sync bsp or --code frc:s=1");
-}
 
 void PartitionHolders::take(WorkerId worker, const Machine& host,
                             const protocol::DataPartitions& partitions) {

@@ -5,8 +5,8 @@
 #include <span>
 #include <vector>
 
-#include "paceline/base/result.h"
-#include "paceline/parameter_server/coordinator/options.h"
+#include "paceline/core/machine.h"
+#include "paceline/protocol/messages.h"
 
 namespace paceline::core::ps {
 
@@ -14,9 +14,6 @@ namespace paceline::core::ps {
 // knows of none, and none is ever missing.
 class PartitionHolders {
  public:
-  // The error says why a worker with these partitions does not fit into the run.
-  Status check(const CoordinatorOptions& options, const protocol::Join& join) const;
-  // The partitions have passed check().
   void take(WorkerId worker, const Machine& host, const protocol::DataPartitions& partitions);
 
   const std::vector<std::uint64_t>& sizes() const { return sizes_; }  // Empty until a worker joins.

@@ -154,11 +154,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
         cat("its training set has ", join.dataset_size, " samples",
             first_.dataset_size == 0 ? "" : cat(", the run's has ", first_.dataset_size)));
   }
-  if (auto ok = strategy_.holders().check(options_, join); !ok) return ok;
-  if (strategy_.code() && join.reads_ahead > 0) {
-    return fail(Code::InvalidArgument,
-                "it reads ahead, but a gradient code leases one step at a time");
-  }
+  if (auto ok = strategy_.check(join); !ok) return ok;
   for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
     if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
   }

@@ -1,0 +1,36 @@
+#pragma once
+
+#include "paceline/parameter_server/coordinator/code_group.h"
+#include "paceline/parameter_server/coordinator/membership/partition_holders.h"
+#include "paceline/parameter_server/coordinator/options.h"
+
+namespace paceline::core::ps {
+
+// The repetition code of a run on partitioned data. The workers' partitions decide its groups
+// (ADR 32).
+class PartitionedGroup final : public CodeGroup {
+ public:
+  // What all codes of one run have in common. The references must outlive the group.
+  struct Run {
+    const CoordinatorOptions& options;
+    const PartitionHolders& holders;
+    std::string spec;  // A repetition code that exists.
+    std::uint32_t partitions = 0;
+  };
+
+  // If `coding` is no code for the run's partitions, the group is a placeholder. That is made for a
+  // worker 0 that holds all partitions.
+  PartitionedGroup(Run run, protocol::Coding coding);
+
+  // A host may return with other partitions. Its workers are then spare, whatever their ranks are.
+  bool has(WorkerId worker) const override;
+  bool works_with(std::span<const WorkerId> available) const override;
+  bool could_improve(std::span<const WorkerId> available) const override;
+  std::unique_ptr<CodeGroup> remake(std::span<const WorkerId> workers) const override;
+  std::optional<std::string> weakness() const override;
+
+ private:
+  Run run_;
+};
+
+}  // namespace paceline::core::ps
