@@ -34,14 +34,19 @@ std::string text_with_fix(const Alert& alert) {
   return alert.fix.empty() ? alert.text : cat(alert.text, ". ", alert.fix);
 }
 
-std::string name_partitions(std::span<const std::uint32_t> partitions) {
+std::string name_partitions(std::span<const std::string> names) {
   constexpr std::size_t kMaxNamed = 24;
-  std::vector<std::string> names;
-  for (const std::uint32_t partition : partitions.first(std::min(partitions.size(), kMaxNamed)))
-    names.push_back(cat(partition));
-  const std::size_t more = partitions.size() - names.size();
-  return cat(partitions.size() == 1 ? "partition " : "partitions ", join(names),
+  const auto named = names.first(std::min(names.size(), kMaxNamed));
+  const std::size_t more = names.size() - named.size();
+  return cat(names.size() == 1 ? "partition " : "partitions ",
+             join(std::vector(named.begin(), named.end())),
              more > 0 ? cat(" and ", more, " more") : "");
+}
+
+std::string name_partitions(std::span<const std::uint32_t> partitions) {
+  std::vector<std::string> names;
+  for (const std::uint32_t partition : partitions) names.push_back(cat(partition));
+  return name_partitions(names);
 }
 
 }  // namespace paceline::core

@@ -21,6 +21,7 @@ void raise_alert(RunStats& stats, Outbox& out, AlertKind kind, WorkerId worker, 
 std::string text_with_fix(const Alert& alert);
 
 // Returns "partition 2" or "partitions 2, 3". It abbreviates a long list.
+std::string name_partitions(std::span<const std::string> names);
 std::string name_partitions(std::span<const std::uint32_t> partitions);
 
 }  // namespace paceline::core

@@ -244,8 +244,13 @@ struct ModelStats {
 
 // A partition of the training set.
 struct PartitionStats {
+  static constexpr std::size_t kMaxListed = 8;
+  std::string name;  // Printable, and unique in the run.
   std::uint64_t samples = 0;
   std::uint32_t copies = 0;  // Hosts that hold it, and have a worker in the run.
+  // One worker for each of these hosts, up to kMaxListed. The hosts that compute it come first.
+  std::vector<WorkerId> holders = {};
+  std::vector<WorkerId> computed_by = {};  // The start of `holders`.
   bool operator==(const PartitionStats&) const = default;
 };
 
@@ -316,6 +321,7 @@ struct RunStats {
   Time supplied_until{};
   Time now{};
   Version version = 0;
+  std::uint32_t batches_per_step = 1;  // Of a C++ model. Partitioned data has several.
   SampleCounts samples;
   std::optional<LockstepStats> lockstep;  // Null under a policy.
   PushStats pushes;

@@ -135,6 +135,8 @@ TEST(Codec, RefusesValuesOutsideTheirLimits) {
       Join{.tensors = {{"w", {1}, static_cast<TensorKind>(3)}}},
       Lease{.samples = {0, {{kMaxSamples, 1}}}},
       Lease{.samples = {kMaxSamples, {{0, 1}}}},
+      Join{.partitions = {.sizes = {1, 1}, .names = {"a"}}},
+      Join{.partitions = {.sizes = {1}, .names = {std::string(kMaxPartitionName + 1, 'a')}}},
       Lease{.batch = 0},
       CommitMarker{1, {20, 0, {{0, 10}, {0, 10}}}},
       CommitMarker{1, {0, 11, {{0, 10}}}},

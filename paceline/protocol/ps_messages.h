@@ -156,14 +156,16 @@ struct InFlight {
   bool operator==(const InFlight&) const = default;
 };
 
-// A partitioned training set is the concatenation of its partitions (ADR 32). Both lists are empty
+// A partitioned training set is the concatenation of its partitions (ADR 32). All lists are empty
 // if the set has one partition.
 struct DataPartitions {
   std::vector<std::uint64_t> sizes = {};  // [partitions] Samples in each one, at least 1.
   std::vector<std::uint32_t> held = {};   // The partitions that a worker can read, ascending.
+  std::vector<std::string> names = {};    // [partitions] If empty, their numbers are their names.
   bool operator==(const DataPartitions&) const = default;
 };
 inline constexpr std::uint32_t kMaxPartitions = 1024;
+inline constexpr std::size_t kMaxPartitionName = 200;  // bytes
 
 // A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
 // first three fields.

@@ -149,12 +149,15 @@ inline std::string_view validate(const Coding& coding) {
   return require(coding.workers < kMaxIndex, "a code for too many workers");
 }
 inline std::string_view validate(const DataPartitions& partitions) {
-  const auto& [sizes, held] = partitions;
+  const auto& [sizes, held, names] = partitions;
   const auto fits = [](std::uint64_t size) {
     return size > 0 && size <= kMaxSamples / kMaxPartitions;
   };
   if (sizes.size() > kMaxPartitions) return "too many partitions";
   if (!std::ranges::all_of(sizes, fits)) return "a partition that is empty or too large";
+  if (!names.empty() && names.size() != sizes.size()) return "names that do not fit the partitions";
+  const auto is_long = [](const std::string& name) { return name.size() > kMaxPartitionName; };
+  if (std::ranges::any_of(names, is_long)) return "a partition whose name is too long";
   const bool ascends = std::ranges::adjacent_find(held, std::greater_equal{}) == held.end();
   return require(ascends && (held.empty() || held.back() < sizes.size()),
                  "held partitions that are unknown or out of order");

@@ -20,7 +20,8 @@ constexpr double kStaleStatusSeconds = 10;
 
 std::string label_text(std::string_view name, std::string_view value) {
   std::string label = cat(name, "=\"");
-  for (const char c : valid_text(value, kMaxPointName)) {
+  constexpr std::size_t kMaxLabel = 256;  // bytes
+  for (const char c : valid_text(value, kMaxLabel)) {
     if (c == '\\' || c == '"' || c == '\n') label += '\\';
     label += c == '\n' ? 'n' : c;
   }
@@ -133,7 +134,8 @@ void export_alerts(const Json& status, Exposition& out) {
   if (!field(status, "alerts").is_array()) return;
   // A series that exists before its first alert lets Prometheus see the rise.
   std::map<std::string, double> active;
-  for (const char* kind : {"silent", "lost", "loss", "checkpoint", "network", "partition"})
+  for (const char* kind :
+       {"silent", "lost", "loss", "checkpoint", "network", "partition", "last_copy"})
     active[kind] = 0;
   for (const Json& alert : list(status, "alerts"))
     active[text(alert, "kind")] += field(alert, "active") != false ? 1 : 0;
@@ -175,9 +177,8 @@ std::string prometheus_text(const Json& status, std::optional<double> stale_seco
     out.sample(number(status, exported.field));
   }
   out.family("partition_copies", "Hosts in the run that hold a partition of the data.");
-  std::size_t index = 0;
   for (const Json& partition : list(status, "partitions"))
-    out.sample(number(partition, "copies"), label_text("partition", cat(index++)));
+    out.sample(number(partition, "copies"), label_text("partition", text(partition, "name")));
   export_alerts(status, out);
   export_workers(status, out);
   return out.text();

@@ -11,7 +11,6 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
-#include "paceline/core/alerts.h"
 #include "paceline/report/frame.h"
 #include "paceline/report/summary.h"
 #include "paceline/report/table.h"
@@ -111,17 +110,54 @@ std::string speedup_words(const Json& status) {
   return cat("est. speed-up ", learns_as_alone(status) ? "" : "at most ", fixed(*speedup, 2), "x");
 }
 
-// The partitions with the fewest copies come first.
-std::string copies_words(const Json& status) {
-  std::map<std::uint64_t, std::vector<std::uint32_t>> by_copies;
-  std::uint32_t index = 0;
-  for (const Json& partition : list(status, "partitions"))
-    by_copies[whole_number(partition, "copies")].push_back(index++);
-  std::vector<std::string> parts;
-  for (const auto& [copies, partitions] : by_copies)
-    parts.push_back(
-        cat(copies, copies == 1 ? " copy of " : " copies of ", core::name_partitions(partitions)));
-  return join(parts, "; ");
+// ---- partitions ----
+
+// `names` are the first ones of `count`.
+std::string names_cell(const Json& names, std::size_t count) {
+  constexpr std::size_t kMaxNamed = 12;
+  std::vector<std::string> words;
+  for (const Json& name : names) {
+    if (name.is_string() && words.size() < kMaxNamed) words.push_back(name.get<std::string>());
+  }
+  if (words.empty()) return "-";
+  const std::size_t more = count - std::min(count, words.size());
+  return printable(cat(join(words), more > 0 ? cat(" and ", more, " more") : ""));
+}
+
+// Partitions with the same hosts share a row. The rows with the fewest copies come first.
+std::string partitions_table(const Json& status) {
+  struct Row {
+    std::uint64_t copies;
+    std::string hosts;
+    std::string computed_by;
+    Json names = Json::array();
+    std::uint64_t samples = 0;
+  };
+  std::vector<Row> rows;
+  for (const Json& partition : list(status, "partitions")) {
+    const std::uint64_t copies = whole_number(partition, "copies");
+    const Json& hosts = list(partition, "hosts");
+    const Json& computing = list(partition, "computed_by");
+    const bool is_cut = computing == hosts && copies > hosts.size();
+    const Row fresh{copies, names_cell(hosts, copies),
+                    names_cell(computing, computing.size()) + (is_cut ? ", ..." : "")};
+    auto row = std::ranges::find_if(rows, [&](const Row& each) {
+      return each.hosts == fresh.hosts && each.computed_by == fresh.computed_by;
+    });
+    if (row == rows.end()) row = rows.insert(row, fresh);
+    row->names.push_back(text(partition, "name"));
+    row->samples += whole_number(partition, "samples");
+  }
+  if (rows.empty()) return {};
+  std::ranges::stable_sort(rows, {}, &Row::copies);
+  constexpr auto kRight = Table::Align::Right;
+  Table table(
+      {{"partitions"}, {"samples", kRight}, {"copies", kRight}, {"held by"}, {"computed by"}});
+  for (const Row& row : rows) {
+    table.add({names_cell(row.names, row.names.size()), cat(row.samples), cat(row.copies),
+               row.hosts, row.computed_by});
+  }
+  return "\n" + table.text();
 }
 
 // ---- machines ----
@@ -475,9 +511,8 @@ std::string status_report(const Json& status) {
   line("metrics", metrics);
   line("time", shares);
   line("advice", {text(status, "advice")});
-  line("data", {copies_words(status)});
   line("checkpoint", {saved ? cat(rough_duration(*saved), " ago") : ""});
-  report += cat("\n", machines_table(status), workers_table(status));
+  report += cat("\n", machines_table(status), workers_table(status), partitions_table(status));
   if (!list(status, "alerts").empty()) report += "\n";
   for (const std::string& alert : alert_lines(status)) report += cat("! ", printable(alert), "\n");
   return report;

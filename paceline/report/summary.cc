@@ -181,10 +181,14 @@ std::string why_target_is_uncertain(const store::RunSpec& config, const core::Ru
       " s, which may have reached the target. Raise train.eval_every_samples, or free a core");
 }
 
-Json evaluation_json(const store::RunSpec& config, const core::EvaluationStats& evaluation) {
-  return {{"seconds", to_seconds(evaluation.at)},        {"samples", evaluation.samples},
-          {"step", step_at(config, evaluation.samples)}, {"version", evaluation.version},
-          {"accuracy", or_null(evaluation.accuracy)},    {"loss", or_null(evaluation.loss)}};
+Json evaluation_json(const store::RunSpec& config, const core::RunStats& stats,
+                     const core::EvaluationStats& evaluation) {
+  return {{"seconds", to_seconds(evaluation.at)},
+          {"samples", evaluation.samples},
+          {"step", step_at(config, stats, evaluation.samples)},
+          {"version", evaluation.version},
+          {"accuracy", or_null(evaluation.accuracy)},
+          {"loss", or_null(evaluation.loss)}};
 }
 
 // Returns the seconds that a user's stopwatch shows for a script's training.
@@ -231,7 +235,7 @@ std::optional<double> speedup_of(const store::RunSpec& config, const core::RunSt
   }
   const double alone = fastest * seconds;
   // Under a code a step has several batches, so a worker's steps do not show its speed.
-  if (alone <= 0 || config.code.scheme != "none" || config.splits_data()) return std::nullopt;
+  if (alone <= 0 || config.code.scheme != "none" || stats.batches_per_step > 1) return std::nullopt;
   return static_cast<double>(stats.samples.applied - stats.samples.before) / alone;
 }
 
@@ -252,7 +256,7 @@ std::optional<std::uint64_t> samples_of(const store::RunSpec& config, const core
 
 std::uint64_t batches_of(const store::RunSpec& config, const core::RunStats& stats) {
   if (config.is_script()) return stats.samples.applied;
-  return step_at(config, stats.samples.applied);
+  return (stats.samples.applied + config.train.batch_size - 1) / config.train.batch_size;
 }
 
 Json machine_json(const core::WorkerStats& worker) { return or_null(worker.machine); }
@@ -436,8 +440,10 @@ std::string_view to_string(protocol::Mode mode) {
   return kNames[static_cast<std::size_t>(mode)];
 }
 
-std::uint64_t step_at(const store::RunSpec& config, std::uint64_t samples) {
-  return (samples + config.train.batch_size - 1) / config.train.batch_size;
+std::uint64_t step_at(const store::RunSpec& config, const core::RunStats& stats,
+                      std::uint64_t samples) {
+  const std::uint64_t step = config.train.batch_size * stats.batches_per_step;
+  return (samples + step - 1) / step;
 }
 
 bool has_servers(const store::RunSpec& config, const core::RunStats& stats) {
@@ -647,8 +653,8 @@ Json summary_json(const store::RunSpec& config, const core::RunStats& stats,
   out["skipped"] = list_of(stats.skipped, skipped_json);
   out["left_out"] = outcome.saved.left_out;
   out["param_sha256"] = or_null(stats.model.sha256);
-  out["accuracy"] =
-      list_of(stats.evaluations, [&](const auto& each) { return evaluation_json(config, each); });
+  out["accuracy"] = list_of(stats.evaluations,
+                            [&](const auto& each) { return evaluation_json(config, stats, each); });
   out["staleness_histogram"] = stats.pushes.staleness;
   return out;
 }

@@ -50,8 +50,10 @@ struct RunOutcome {
 
 std::string_view to_string(protocol::Mode mode);  // "synchronous"
 
-// A step of a C++ model is a batch, so that its curves compare under all policies.
-std::uint64_t step_at(const store::RunSpec& config, std::uint64_t samples);
+// A step of a C++ model is a batch, so that its curves compare under all policies. If the hosts
+// share partitioned data, each update has the same samples on any hosts, and a step is an update.
+std::uint64_t step_at(const store::RunSpec& config, const core::RunStats& stats,
+                      std::uint64_t samples);
 
 // Returns false for a script in lockstep.
 bool has_servers(const store::RunSpec& config, const core::RunStats& stats);

@@ -22,9 +22,10 @@ using protocol::for_each_field;
 template <typename Stats, typename Visit>
   requires std::same_as<const Stats, const core::RunStats>
 void for_each_field(Stats& stats, Visit visit) {
-  auto& [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u, v, w, x, y, z, aa] = stats;
+  auto& [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u, v, w, x, y, z, aa, ab] =
+      stats;
   const auto visit_all = [&](auto&... fields) { (visit(fields), ...); };
-  visit_all(a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u, v, w, x, y, z, aa);
+  visit_all(a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t, u, v, w, x, y, z, aa, ab);
 }
 
 template <typename T>

@@ -38,7 +38,7 @@ Make with_arguments(const Make& make, std::span<const std::string> arguments) {
 
 // The coordinator would drop such a worker's message as invalid, and name no reason.
 Result<WorkerParts> with_valid_partitions(WorkerParts parts) {
-  const auto& [sizes, held] = parts.partitions;
+  const auto& [sizes, held, names] = parts.partitions;
   if (sizes.empty() && held.empty()) return parts;
   const auto wrong = [](std::string what, std::string fix) {
     return fail(Code::InvalidArgument, std::move(what), std::move(fix));

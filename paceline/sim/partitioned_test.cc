@@ -72,6 +72,20 @@ TEST(PartitionedData, BspGoesOnWithTheOtherHolder) {
   expect_weights_of_one_machine(run(scenario));
 }
 
+TEST(PartitionedData, TheStatisticsSayWhoHoldsAndWhoComputesEachPartition) {
+  TestScenario scenario = six_hosts();
+  scenario.run.code = "frc:s=0";
+  const core::RunStats stats = run_well(scenario).stats;
+  EXPECT_EQ(stats.batches_per_step, 6U);
+  ASSERT_EQ(stats.partitions.size(), 6U);
+  const core::PartitionStats& third = stats.partitions[2];
+  const core::PartitionStats& fourth = stats.partitions[3];
+  EXPECT_EQ(third.name, "2");
+  EXPECT_THAT(third.holders, ::testing::UnorderedElementsAre(WorkerId{2}, WorkerId{3}));
+  EXPECT_THAT(third.computed_by, ::testing::ElementsAre(third.holders.at(0)));
+  EXPECT_THAT(fourth.computed_by, ::testing::ElementsAre(third.holders.at(1)));
+}
+
 TEST(PartitionedData, AGroupSpansHostsThatHaveSeveralWorkers) {
   TestScenario scenario = six_hosts();
   for (HostSpec& host : scenario.hosts) host.workers = 2;

@@ -85,12 +85,13 @@ def test_a_run_ends_at_the_weights_of_one_machine_whoever_comes_and_goes(hosts, 
     hosts.power_off(1)
     run.wait_for("a warning", lambda: "only one host is left with partitions 1, 4" in run.errors(0))
     run.wait_for_updates(0)
-    assert "1 copy of partitions 1, 4; 2 copies of partitions 0, 2, 3, 5" in run.ask(0, "status").stdout
+    assert re.search(r"\n1, 4 +\d+ +1 +(.+) +\1\n", run.ask(0, "status").stdout)
 
     checkpoints = run.status(0)["checkpoints"]
     hosts.power_off(4)
     run.wait_for("the wait", lambda: "no host of the run holds partitions 1, 4" in run.errors(0))
     run.wait_for("a checkpoint", lambda: run.status(0).get("checkpoints", 0) > checkpoints)
+    run.wait_for("the phase", lambda: run.status(0).get("phase") == "waiting")
     hosts.plug(1, "up")
     run.join(1, *run.own_options(1))
     run.wait_for_updates(0)

@@ -3,7 +3,8 @@
 const EVENTS_SHOWN = 200;
 const STALLS_SHOWN = 5;
 const SUBSTITUTES_NAMED = 3;
-const PARTITIONS_NAMED = 24;
+const PARTITIONS_NAMED = 12;
+const HOSTS_LISTED = 8; // For each partition of the status.
 const STALENESS_BARS = 40;
 const EVENT_TONES = new Map([["joined", "good"], ["left", "bad"], ["alert", "warn"], ["coordinator", "warn"], ["choice", "accent"]]);
 
@@ -77,14 +78,22 @@ function codeOf(run, isCompared) {
   ];
 }
 
-// The partitions with the fewest copies come first.
+// Partitions with the same hosts share a row. The rows with the fewest copies come first.
 function partitionsOf(run, isCompared) {
-  const all = listOf(run.status.partitions).map((partition, index) => ({ ...partition, index }));
-  const rows = [...new Set(all.map(({ copies }) => copies))].sort((a, b) => a - b).map((copies) => all.filter((partition) => partition.copies === copies));
+  const byHosts = new Map();
+  for (const partition of listOf(run.status.partitions)) {
+    const key = JSON.stringify([partition.copies, partition.hosts, partition.computed_by]);
+    byHosts.set(key, [...(byHosts.get(key) ?? []), partition]);
+  }
+  const rows = [...byHosts.values()].sort(([a], [b]) => a.copies - b.copies);
+  // `names` are the first ones of `count`.
+  const named = (names, count = names.length) => (names.join(", ") || MISSING) + (count > names.length ? ` and ${count - names.length} more` : "");
   const columns = [
-    ["Partitions", (row) => row.slice(0, PARTITIONS_NAMED).map(({ index }) => index).join(", ") + (row.length > PARTITIONS_NAMED ? " and others" : "")],
+    ["Partitions", (row) => named(row.slice(0, PARTITIONS_NAMED).map(({ name }) => name), row.length)],
     ["Samples", (row) => countText(sum(row.map(({ samples }) => samples)))],
     ["Living copies", ([{ copies }]) => (copies > 0 ? countText(copies) : "none")],
+    ["Held by", ([{ hosts, copies }]) => named(listOf(hosts), copies)],
+    ["Computed by", ([{ computed_by: computing, copies }]) => named(listOf(computing)) + (listOf(computing).length === HOSTS_LISTED && copies > HOSTS_LISTED ? ", …" : "")],
   ];
   return rows.length > 0 && [isCompared && el("h3", runName(run)), tableOf(columns, rows)];
 }

@@ -34,6 +34,7 @@ Coordinator::Coordinator(CoordinatorOptions options, std::unique_ptr<sync::SyncP
       checkpointer_(options_, out_, roster_, strategy_, log_, scripts_, metrics_.stats()),
       admission_({options_, out_, roster_, strategy_, detector_, metrics_.stats()}) {
   metrics_.resize(roster_.slots());
+  if (strategy_.splits_data()) metrics_.stats().batches_per_step = options_.data_partitions;
   startup_.emplace(
       Startup::Parts{options_, out_, roster_, strategy_, log_, admission_, metrics_, failures_});
 }

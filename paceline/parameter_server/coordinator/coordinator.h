@@ -133,7 +133,7 @@ class Coordinator {
   Checkpointer checkpointer_;
   Admission admission_;
   SlowdownWatch slowdown_{options_, roster_, strategy_, metrics_.stats()};
-  PartitionWatch partitions_{options_, out_, roster_, strategy_.holders(), metrics_.stats()};
+  PartitionWatch partitions_{options_, out_, roster_, strategy_, metrics_.stats()};
 
   std::optional<Restore> restore_;             // until new servers have a model to begin with
   std::optional<Startup> startup_;             // until training begins

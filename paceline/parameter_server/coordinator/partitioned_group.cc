@@ -7,7 +7,6 @@
 
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
-#include "paceline/core/alerts.h"
 
 namespace paceline::core::ps {
 
@@ -64,7 +63,7 @@ std::optional<std::string> PartitionedGroup::weakness() const {
   }
   if (exposed.empty()) return std::nullopt;
   return cat(run_.spec, " needs groups of ", wanted, " hosts with the same partitions. Fewer have ",
-             name_partitions(std::vector(exposed.begin(), exposed.end())),
+             run_.holders.describe(std::vector(exposed.begin(), exposed.end())),
              ", so a straggler there may delay the run");
 }
 

@@ -56,7 +56,7 @@ void Strategy::set_partitions(std::uint32_t count, protocol::Coding coding) {
 }
 
 Status Strategy::check(const protocol::Join& join) const {
-  const auto& [sizes, held] = join.partitions;
+  const auto& [sizes, held, names] = join.partitions;
   const std::uint32_t count = partitions_in(join.partitions);
   const bool is_script = options_.stream_unit == StreamUnit::Batches;
   if (partitions_ && count != *partitions_) {

@@ -19,7 +19,7 @@ ModelTrainer::ModelTrainer(GradientSource& source, std::uint64_t dataset_size, s
             .partitions = std::move(partitions)} {}
 
 Result<std::vector<std::uint64_t>> ModelTrainer::samples_of(const BatchRequest& batch) const {
-  const auto& [sizes, held] = info_.partitions;
+  const auto& [sizes, held, names] = info_.partitions;
   const bool is_held = batch.partition ? std::ranges::binary_search(held, *batch.partition)
                                        : held.size() == sizes.size();
   if (!is_held) return fail(Code::InvalidArgument, "this worker lacks a partition of the batch");

@@ -55,6 +55,9 @@ std::string advice_on_waiting(const Json& status) {
       straggler != nullptr ? cat(", mostly for ", text(*straggler, "machine")) : "";
   const std::string policy = text(status, "policy");
   const std::string_view family = family_of(policy);
+  if (text(status, "code") != "none" && !list(status, "partitions").empty()) {
+    return cat(whom, ": each step needs all partitions, so give each one a copy on a fast host");
+  }
   if (text(status, "code") != "none") {
     return cat(whom, ": a code with a larger s waits for fewer workers");
   }

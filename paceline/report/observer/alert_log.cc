@@ -85,7 +85,7 @@ AlertLog::AlertLog(const Json& before) {
   for (const Json& each : list(before, "alerts")) {
     const std::string kind = text(each, "kind");
     if (kind != "silent" && kind != "loss" && kind != "checkpoint" && kind != "network" &&
-        kind != "partition")
+        kind != "partition" && kind != "last_copy")
       continue;
     StatusAlert alert{.kind = kind,
                       .text = text(each, "text"),

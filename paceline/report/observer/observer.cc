@@ -11,6 +11,7 @@
 #include "paceline/core/batch_split.h"
 #include "paceline/lockstep/planner/choice.h"
 #include "paceline/report/summary.h"
+#include "paceline/report/waiting.h"
 
 namespace paceline::report {
 namespace {
@@ -19,6 +20,7 @@ using StatsState = core::WorkerStats::State;
 
 constexpr std::size_t kMaxLatestMetrics = 100;  // kPeerJson allows 128 keys.
 constexpr std::uint64_t kMaxScriptSteps = 1ULL << 50U;
+constexpr Duration kFrozenAfter = std::chrono::seconds(2);
 
 double real(std::uint64_t count) { return static_cast<double>(count); }
 
@@ -81,6 +83,7 @@ Observer::Observer(Options options)
     : options_(std::move(options)),
       began_(options_.before.began),
       alerts_(options_.before.status),
+      partitions_(options_.before.status),
       checkpoints_(
           static_cast<std::uint64_t>(number(options_.before.status, "checkpoints").value_or(0))) {
   const Json& before = options_.before.status;
@@ -96,7 +99,9 @@ Observer::Observer(Options options)
 
 bool Observer::on_input(Time now, const core::Input& input, const core::RunStats& stats) {
   add_workers(now, stats);
-  if (std::holds_alternative<core::LeaseRenewed>(input)) forecast_.restart();
+  // A leader renews its lease all the time. Only a lease that has run out has stopped the training.
+  if (std::holds_alternative<core::LeaseRenewed>(input) && now - stats.now > kFrozenAfter)
+    forecast_.restart();
   const auto* received = std::get_if<core::Received>(&input);
   const auto* telemetry = received ? std::get_if<protocol::Telemetry>(&received->message) : nullptr;
   if (received && received->from.role == Role::Worker && received->from.index < workers_.size()) {
@@ -156,19 +161,23 @@ void Observer::take(Time now, std::uint32_t rank, const protocol::Telemetry& tel
 
 // ---- progress ----
 
+std::uint64_t Observer::batches_per_step(const core::RunStats& stats) const {
+  return std::max<std::uint64_t>(script_.step_batches, stats.batches_per_step);
+}
+
 Observer::Progress Observer::progress_of(const core::RunStats& stats) const {
   const store::RunSpec& config = options_.config;
   const std::uint64_t used = stats.samples.applied + stats.samples.skipped;
   Progress progress;
   if (!config.is_script()) {
-    progress = {.step = step_at(config, used), .done = real(used)};
+    progress = {.step = step_at(config, stats, used), .done = real(used)};
     if (stats.samples.budget == 0) return progress;
     progress.end = real(stats.samples.budget);
-    progress.total = step_at(config, stats.samples.budget);
+    progress.total = step_at(config, stats, stats.samples.budget);
     return progress;
   }
   const auto step_after = [&](std::uint64_t batches) {
-    return script_.first_step + batches / std::max<std::uint64_t>(script_.step_batches, 1);
+    return script_.first_step + batches / batches_per_step(stats);
   };
   progress.step = step_after(stats.lockstep ? std::max(stats.version, used) : used);
   progress.done = real(progress.step);
@@ -196,6 +205,10 @@ void Observer::measure(Time now, const core::RunStats& stats, const Progress& pr
     if (stats.training && worker.is_present()) worker.measure(seconds, stats.workers[rank]);
   }
   if (!stats.training) return;
+  if (waits_for_partitions(stats)) {  // The wait must not lower the speeds after it.
+    applied_ = worker_steps_ = {};
+    return forecast_.restart();
+  }
   applied_.update(seconds, real(stats.samples.applied));
   worker_steps_.update(seconds, steps_of_all(stats));
   // A jump of `first_step` is not training, so the forecast counts from the run's own start.
@@ -219,7 +232,7 @@ Frame Observer::frame(Time now, const core::RunStats& stats,
   watch_silence(now, frame.seconds, stats);
   watch_loss(frame);
   watch_checkpoints(frame.seconds, stats);
-  watch_partitions(frame.seconds, stats);
+  partitions_.watch(frame.seconds, stats, alerts_);
   frame.status = status_of(now, frame.seconds, stats, progress, hosts);
   watch_network(frame, stats);
   add_speed_points(frame, progress.step);
@@ -266,7 +279,7 @@ void Observer::add_model_points(Frame& frame, const core::RunStats& stats, std::
   if (!evaluations_) evaluations_ = options_.before.began != 0 ? stats.evaluations.size() : 0;
   for (; *evaluations_ < stats.evaluations.size(); ++*evaluations_) {
     const core::EvaluationStats& each = stats.evaluations[*evaluations_];
-    const std::uint64_t at_step = step_at(options_.config, each.samples);
+    const std::uint64_t at_step = step_at(options_.config, stats, each.samples);
     if (each.accuracy)
       frame.points.push_back({"test_accuracy", at_step, to_seconds(each.at), *each.accuracy});
     if (each.loss) frame.points.push_back({"test_loss", at_step, to_seconds(each.at), *each.loss});
@@ -315,7 +328,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   const bool is_unknown =
       config.is_script() && !has_trained_ && script_.step_batches == 0 && progress.step > 0;
   status["step"] = is_unknown ? Json() : Json(progress.step);
-  status["batches_per_step"] = std::max<std::uint64_t>(script_.step_batches, 1);
+  status["batches_per_step"] = batches_per_step(stats);
   status["total_steps"] = or_null(progress.total);
   status["progress"] = progress.end ? Json(std::min(1.0, progress.done / *progress.end)) : Json();
   const std::optional<double> pace = forecast_.seconds_per_step();
@@ -335,14 +348,13 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["checkpoints"] = stats.checkpoints.written;
   status["checkpoint_age_seconds"] = saved_ ? Json(seconds - *saved_) : Json();
   status["checkpoint_problem"] = stats.checkpoints.problem;
-  status["partitions"] = list_of(stats.partitions, [](const core::PartitionStats& partition) {
-    return Json{{"samples", partition.samples}, {"copies", partition.copies}};
-  });
   status["batching"] = field(start, "batching");
   status["workers"] = workers_json(now, stats, batch_samples, hosts);
+  status["partitions"] = partitions_.to_json(stats, field(status, "workers"));
   add_speed(status, stats, batch_samples);
   status["time"] = time_json(stats);
   status["advice"] = or_null(advice(status, settings_of(stats)));
+  if (waits_for_partitions(stats)) mark_as_waiting(status);
   return status;
 }
 
@@ -415,8 +427,7 @@ void Observer::add_speed(Json& status, const core::RunStats& stats, double batch
   const auto positions = rate_of(stats, applied_.per_second(), real(applied));
   const auto worker_steps = rate_of(stats, worker_steps_.per_second(), steps_of_all(stats));
   const double step_positions =
-      real(config.is_script() ? std::max<std::uint64_t>(script_.step_batches, 1)
-                              : config.train.batch_size);
+      real(batches_per_step(stats) * (config.is_script() ? 1 : config.train.batch_size));
   double parts = 0;
   for (const Json& worker : status["workers"]) {
     parts += number(worker, "steps_per_second_alone").value_or(0);
@@ -464,7 +475,7 @@ AdviceSettings Observer::settings_of(const core::RunStats& stats) const {
 
 void Observer::watch_silence(Time now, double seconds, const core::RunStats& stats) {
   // If this process has stood still, the workers' messages are still unread.
-  const bool was_frozen = !framed_ || now - *framed_ > std::chrono::seconds(2);
+  const bool was_frozen = !framed_ || now - *framed_ > kFrozenAfter;
   const double model_bytes = sizeof(float) * real(stats.model.parameter_count);
   for (std::uint32_t rank = 0; rank < stats.workers.size(); ++rank) {
     WorkerWatch& worker = workers_[rank];
@@ -514,20 +525,6 @@ void Observer::watch_checkpoints(double seconds, const core::RunStats& stats) {
                  .text = cat("the last checkpoint was not written: ", problem),
                  .fix = "Training continues, and the run tries again at the next checkpoint",
                  .at = seconds});
-}
-
-void Observer::watch_partitions(double seconds, const core::RunStats& stats) {
-  std::vector<std::uint32_t> missing;
-  for (std::uint32_t p = 0; p < stats.partitions.size(); ++p) {
-    if (stats.partitions[p].copies == 0) missing.push_back(p);
-  }
-  if (missing.empty()) return alerts_.clear("partition");
-  alerts_.raise(
-      {.kind = "partition",
-       .text = cat("the run waits, because no host holds ", core::name_partitions(missing)),
-       .fix = "Join a host that has this data. If half of the hosts are lost, none can join, so "
-              "stop the run and resume it",
-       .at = seconds});
 }
 
 // The network is the limit if the workers of other machines send for more than half of their time.

@@ -16,6 +16,7 @@
 #include "paceline/report/observer/lanes.h"
 #include "paceline/report/observer/metric_means.h"
 #include "paceline/report/observer/pace.h"
+#include "paceline/report/observer/partition_status.h"
 #include "paceline/report/observer/worker_watch.h"
 #include "paceline/store/run_spec.h"
 
@@ -61,6 +62,7 @@ class Observer {
 
   void add_workers(Time now, const core::RunStats& stats);
   void take(Time now, std::uint32_t rank, const protocol::Telemetry& telemetry);
+  std::uint64_t batches_per_step(const core::RunStats& stats) const;
   Progress progress_of(const core::RunStats& stats) const;
   void measure(Time now, const core::RunStats& stats, const Progress& progress);
 
@@ -79,7 +81,6 @@ class Observer {
 
   void watch_silence(Time now, double seconds, const core::RunStats& stats);
   void watch_loss(const Frame& frame);
-  void watch_partitions(double seconds, const core::RunStats& stats);
   void watch_checkpoints(double seconds, const core::RunStats& stats);
   void watch_network(const Frame& frame, const core::RunStats& stats);
 
@@ -91,6 +92,7 @@ class Observer {
   Lanes lanes_;
   MetricMeans means_;
   AlertLog alerts_;
+  PartitionStatus partitions_;
   std::vector<WorkerWatch> workers_;
   protocol::Telemetry script_;  // The script's counts of steps, without metrics.
   Rate applied_;

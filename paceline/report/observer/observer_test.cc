@@ -421,6 +421,74 @@ TEST_F(ObserverTest, AModelInCxxHasCurvesAndProgressWithoutTelemetry) {
   EXPECT_THAT(active(), ElementsAre("loss"));
 }
 
+TEST_F(ObserverTest, ALeaderThatRenewsItsLeaseHasAnEta) {
+  stats_.samples.budget = 1000;
+  begin_training();
+  for (int second = 0; second < 10; ++second) {
+    EXPECT_TRUE(observer_->on_input(now_, core::LeaseRenewed{now_ + 3s}, stats_));
+    pass(1s);
+  }
+  EXPECT_NEAR(number(frame_.status, "seconds_left").value_or(0), 90, 1e-6);
+}
+
+// Worker 0 computes both partitions. Worker 1 holds a copy of the second one.
+class PartitionedObserverTest : public ObserverTest {
+ protected:
+  PartitionedObserverTest() {
+    config_ = {};
+    config_.train.batch_size = 5;
+    stats_.lockstep.reset();
+    stats_.samples.budget = 1000;
+    stats_.batches_per_step = 2;
+    stats_.workers[1].machine = "laptop";
+    stats_.partitions = {{"north", 30, 1, {{0}}, {{0}}}, kSouth};
+    start_observer();
+    begin_training();
+    pass(10s);
+  }
+  const core::PartitionStats kSouth{"so\"uth\xff", 70, 2, {{0}, {1}}, {{0}}};
+};
+
+TEST_F(PartitionedObserverTest, CountsUpdatesAndNamesTheHostsOfEachPartition) {
+  EXPECT_EQ(status("step"), 10);
+  EXPECT_EQ(status("total_steps"), 100);
+  EXPECT_EQ(status("steps_per_second"), 1);
+  EXPECT_THAT(active(), IsEmpty()) << "north has never had a second copy";
+  EXPECT_THAT(status_report(frame_.status),
+              HasSubstr("partitions  samples  copies  held by      computed by\n"
+                        "north            30       1  box          box\n"
+                        "so\"uth?          70       2  box, laptop  box\n"));
+  EXPECT_THAT(prometheus_text(frame_.status, 0), HasSubstr(R"({partition="so\"uth?"} 2)"));
+}
+
+TEST_F(PartitionedObserverTest, ALastCopyIsAnAlertUnderEachCoordinatorUntilACopyReturns) {
+  stats_.partitions[1] = {"south", 70, 1, {{0}}, {{0}}};
+  look();
+  EXPECT_THAT(active(), ElementsAre("last_copy"));
+  start_observer();
+  pass(5s);
+  EXPECT_THAT(active(), ElementsAre("last_copy"));
+  EXPECT_EQ(status("alerts")[0]["text"], "only one host is left with partition south");
+  stats_.partitions[1] = kSouth;
+  look();
+  EXPECT_THAT(active(), IsEmpty());
+}
+
+TEST_F(PartitionedObserverTest, ARunThatWaitsForAPartitionShowsNoSpeed) {
+  stats_.partitions[1] = {"south", 70};
+  pass(4s, 0);
+  EXPECT_EQ(status("phase"), "waiting");
+  EXPECT_THAT(active(), ElementsAre("partition"));
+  for (const char* name : {"samples_per_second", "seconds_left", "advice"})
+    EXPECT_TRUE(status(name).is_null()) << name;
+  EXPECT_TRUE(worker(0)["samples_per_second"].is_null());
+  stats_.partitions[1] = kSouth;
+  pass(1s);
+  EXPECT_EQ(status("phase"), "training");
+  EXPECT_EQ(status("samples_per_second"), 10);
+  EXPECT_THAT(active(), IsEmpty());
+}
+
 TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
   Json status = Json::parse(R"({"seconds": 60, "policy": "bsp", "code": "none",
     "time": {"computing": 0.6, "sending": 0.1, "waiting": 0.3, "away": 0},

@@ -1,15 +1,47 @@
 #include "paceline/parameter_server/coordinator/membership/partition_holders.h"
 
 #include <algorithm>
+#include <set>
+
+#include "paceline/base/printable.h"
+#include "paceline/base/text.h"
+#include "paceline/core/alerts.h"
 
 namespace paceline::core::ps {
+namespace {
+
+// The names come from a peer. A name that is blank or taken gets the partition's number.
+std::vector<std::string> printable_names(std::span<const std::string> names) {
+  std::vector<std::string> shown;
+  std::set<std::string> taken;
+  for (const std::string& name : names) {
+    std::string text = printable(name);
+    if (text.find_first_not_of(' ') == std::string::npos) text = cat(shown.size());
+    while (!taken.insert(text).second) text += cat(" #", shown.size());
+    shown.push_back(std::move(text));
+  }
+  return shown;
+}
+
+}  // namespace
 
 void PartitionHolders::take(WorkerId worker, const Machine& host,
                             const protocol::DataPartitions& partitions) {
   if (partitions.sizes.size() < 2) return;
   sizes_ = partitions.sizes;
+  if (names_.empty()) names_ = printable_names(partitions.names);
   held_[worker] = partitions.held;
   hosts_[worker] = host.first_worker;
+}
+
+std::string PartitionHolders::name_of(std::uint32_t partition) const {
+  return partition < names_.size() ? names_[partition] : cat(partition);
+}
+
+std::string PartitionHolders::describe(std::span<const std::uint32_t> partitions) const {
+  std::vector<std::string> names;
+  for (const std::uint32_t partition : partitions) names.push_back(name_of(partition));
+  return name_partitions(names);
 }
 
 std::vector<std::uint32_t> PartitionHolders::of(WorkerId worker) const {

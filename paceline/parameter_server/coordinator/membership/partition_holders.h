@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <map>
 #include <span>
+#include <string>
 #include <vector>
 
 #include "paceline/core/machine.h"
@@ -17,6 +18,10 @@ class PartitionHolders {
   void take(WorkerId worker, const Machine& host, const protocol::DataPartitions& partitions);
 
   const std::vector<std::uint64_t>& sizes() const { return sizes_; }  // Empty until a worker joins.
+  // Returns a printable name that no other partition has. Without names, it is the number.
+  std::string name_of(std::uint32_t partition) const;
+  // Returns words for a message, such as "partitions north, south". It abbreviates a long list.
+  std::string describe(std::span<const std::uint32_t> partitions) const;
   std::vector<std::uint32_t> of(WorkerId worker) const;
   // Returns the lowest rank on the worker's host. Until the worker joins, it returns its own rank.
   std::uint32_t host_of(WorkerId worker) const;
@@ -27,6 +32,7 @@ class PartitionHolders {
 
  private:
   std::vector<std::uint64_t> sizes_;
+  std::vector<std::string> names_;  // Empty unless a worker has named the partitions.
   std::map<WorkerId, std::vector<std::uint32_t>> held_;
   std::map<WorkerId, std::uint32_t> hosts_;
 };

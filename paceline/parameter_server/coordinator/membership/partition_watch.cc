@@ -4,7 +4,6 @@
 #include <set>
 
 #include "paceline/base/text.h"
-#include "paceline/core/alerts.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -14,15 +13,29 @@ constexpr Duration kLossCountsAfter = std::chrono::seconds(2);
 
 }  // namespace
 
+// A method without groups gives any partition to any worker that it employs.
+bool PartitionWatch::computes(WorkerId worker, std::uint32_t partition) const {
+  if (strategy_.is_spare(worker)) return false;
+  const std::span<const std::uint32_t> partitions = strategy_.partitions_of(worker);
+  return partitions.empty() || std::ranges::binary_search(partitions, partition);
+}
+
 std::vector<PartitionStats> PartitionWatch::count_copies() const {
-  std::vector<std::set<const Machine*>> hosts(holders_.sizes().size());
-  for (const WorkerId worker : roster_.ready_workers()) {
-    for (const std::uint32_t partition : holders_.of(worker))
-      hosts[partition].insert(roster_.machines().of(worker));
-  }
   std::vector<PartitionStats> partitions;
-  for (std::size_t p = 0; p < hosts.size(); ++p)
-    partitions.push_back({holders_.sizes()[p], static_cast<std::uint32_t>(hosts[p].size())});
+  for (std::uint32_t p = 0; p < holders_.sizes().size(); ++p)
+    partitions.push_back({holders_.name_of(p), holders_.sizes()[p]});
+  std::vector<std::set<const Machine*>> hosts(partitions.size());
+  for (const bool is_computing : {true, false}) {
+    for (const WorkerId worker : roster_.ready_workers()) {
+      for (const std::uint32_t p : holders_.of(worker)) {
+        if (computes(worker, p) != is_computing) continue;
+        if (!hosts[p].insert(roster_.machines().of(worker)).second) continue;
+        if (++partitions[p].copies > PartitionStats::kMaxListed) continue;
+        partitions[p].holders.push_back(worker);
+        if (is_computing) partitions[p].computed_by.push_back(worker);
+      }
+    }
+  }
   return partitions;
 }
 
@@ -45,7 +58,7 @@ std::optional<Stop> PartitionWatch::tick() {
   }
   if (missing_.empty() || now - missing_since_ < options_.quorum.timeout) return std::nullopt;
   return Stop{ExitCode::Failed,
-              cat("no host has brought ", name_partitions(missing_), " within ",
+              cat("no host has brought ", holders_.describe(missing_), " within ",
                   seconds_text(options_.quorum.timeout),
                   "; start or resume the run with that data. To wait longer, add --set "
                   "cluster.join_timeout=SECONDS")};
@@ -60,7 +73,7 @@ void PartitionWatch::report(const std::vector<PartitionStats>& before) {
     if (copies == 0) missing.push_back(p);
   }
   if (!last_copies.empty()) {
-    out_.log(Level::Warning, cat("only one host is left with ", name_partitions(last_copies),
+    out_.log(Level::Warning, cat("only one host is left with ", holders_.describe(last_copies),
                                  ". If it stalls or fails, the run waits. Join another host with "
                                  "that data"));
   }
@@ -72,7 +85,7 @@ void PartitionWatch::report(const std::vector<PartitionStats>& before) {
   const Duration left = options_.quorum.timeout - (out_.now() - missing_since_);
   out_.log(Level::Warning,
            missing.empty() ? "each partition has a host now, so the wait is over"
-                           : cat("no host of the run holds ", name_partitions(missing),
+                           : cat("no host of the run holds ", holders_.describe(missing),
                                  ". The run waits up to ", fixed(to_seconds(left), 0),
                                  " s for a host that joins with that data (cluster.join_timeout)"));
   missing_ = std::move(missing);

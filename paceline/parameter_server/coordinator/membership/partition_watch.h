@@ -18,8 +18,13 @@ namespace paceline::core::ps {
 class PartitionWatch {
  public:
   PartitionWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
-                 const PartitionHolders& holders, RunStats& stats)
-      : options_(options), out_(out), roster_(roster), holders_(holders), stats_(stats) {}
+                 const Strategy& strategy, RunStats& stats)
+      : options_(options),
+        out_(out),
+        roster_(roster),
+        strategy_(strategy),
+        holders_(strategy.holders()),
+        stats_(stats) {}
 
   // Call it on each tick while the run trains, or waits only for partitions. Returns why the run
   // must end, once the wait is too long.
@@ -29,12 +34,14 @@ class PartitionWatch {
   void postpone(Duration time);  // The coordinator was frozen for `time`.
 
  private:
+  bool computes(WorkerId worker, std::uint32_t partition) const;
   std::vector<PartitionStats> count_copies() const;
   void report(const std::vector<PartitionStats>& before);
 
   const CoordinatorOptions& options_;
   Outbox& out_;
   const Roster& roster_;
+  const Strategy& strategy_;
   const PartitionHolders& holders_;
   RunStats& stats_;
   Time confirmed_at_{};  // Last tick at which no partition had lost a copy.
