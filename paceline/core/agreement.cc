@@ -182,12 +182,12 @@ Sides sides_of(const Profile& own) {
 
 // Describes the decisive or the doubtful mismatches that neither machine accepts.
 Differences unaccepted(std::vector<Mismatch> found, const Profile& own, const Profile& first,
-                       bool are_decisive) {
+                       bool are_decisive, const Sides& sides) {
   std::erase_if(found, [&](const Mismatch& one) {
     return one.first.is_decisive != are_decisive || accepts(own, one.own.topic) ||
            accepts(first, one.own.topic);
   });
-  return describe(found, sides_of(own), are_decisive ? kNamedReasons : kNamedWarnings);
+  return describe(found, sides, are_decisive ? kNamedReasons : kNamedWarnings);
 }
 
 // A checkpoint has the state of the optimizer and the schedulers. That state would overwrite an
@@ -218,8 +218,29 @@ tl::unexpected<Error> differs(std::string what, std::string_view fix = kSameScri
   return fail(Code::InvalidArgument, std::move(what), std::string(fix));
 }
 
+// Returns the refusal of a script whose only difference is its data.
+Status refuse_data(const Differences& found, const Profile& own, const Profile& first,
+                   bool is_partitioned) {
+  if (is_partitioned) {
+    return differs(found.text,
+                   "partitions with one name must be equal copies, and all hosts must number the "
+                   "classes alike. For an ImageFolder, create all class folders on each host, and "
+                   "pass allow_empty=True");
+  }
+  if (own.machine == first.machine) {
+    return differs("two workers on one machine have different training data",
+                   "the script probably splits or shuffles its data without a seed. Set one, as in "
+                   "train_test_split(0.2, seed=0). "
+                   "If each worker should have its own data, add --accept-difference data");
+  }
+  return differs(found.text,
+                 cat("if each host has its own data, write train_set = "
+                     "paceline.partitioned(train_set), and run with --sync bsp. Otherwise ",
+                     kSameScript, ". To train with the difference anyway, add ", found.option));
+}
+
 template <typename Request>
-Status check(const Request& own, const Request& first) {
+Status check(const Request& own, const Request& first, bool is_partitioned = false) {
   const auto [mine, theirs] = std::ranges::mismatch(own.tensors, first.tensors);
   if (mine != own.tensors.end() && theirs != first.tensors.end()) {
     return differs(cat("its model has '", shown(mine->name), "' of ", mine->size(),
@@ -232,14 +253,16 @@ Status check(const Request& own, const Request& first) {
   }
   const std::vector<Mismatch> all =
       mismatches(facts_of(own.profile, own.untrained), facts_of(first.profile, first.untrained));
-  const Differences found = unaccepted(all, own.profile, first.profile, true);
+  Sides sides = sides_of(own.profile);
+  if (is_partitioned) sides.first = "on an earlier host";  // See add_data_facts().
+  const Differences found = unaccepted(all, own.profile, first.profile, true, sides);
   if (found.text.empty()) return {};
-  if (found.topics.size() == 1 && found.topics.front() == "data" &&
-      own.profile.machine == first.profile.machine) {
-    return differs("two workers on one machine have different training data",
-                   "the script probably splits or shuffles its data without a seed. Set one, as in "
-                   "train_test_split(0.2, seed=0). "
-                   "If each worker should have its own data, add --accept-difference data");
+  // The schedule follows from the length of the data.
+  const auto is_about_data = [](const std::string& topic) {
+    return topic == "data" || topic == "schedule";
+  };
+  if (found.topics.front() == "data" && std::ranges::all_of(found.topics, is_about_data)) {
+    return refuse_data(found, own.profile, first.profile, is_partitioned);
   }
   const std::string_view fix = std::ranges::count(found.topics, "code") > 0    ? kSameCode
                                : std::ranges::count(found.topics, "model") > 0 ? kSameWeights
@@ -311,7 +334,7 @@ Status check_inputs(const protocol::Join& own, const std::string& of_run) {
 
 Status check_agreement(const protocol::Join& own, const protocol::Join& first) {
   if (auto ok = check_inputs(own, {first.inputs.begin(), first.inputs.end()}); !ok) return ok;
-  return check(own, first);
+  return check(own, first, !own.inputs.empty());
 }
 
 Status check_agreement(const protocol::Enroll& own, const protocol::Enroll& first) {
@@ -330,7 +353,8 @@ void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& 
   if (accepts(own, "data") || accepts(first, "data"))
     note_accepted_data(stats, out, worker, own, first);
   std::vector<Mismatch> all = mismatches(own.facts, first.facts);
-  if (const Differences found = unaccepted(all, own, first, false); !found.text.empty()) {
+  if (const Differences found = unaccepted(all, own, first, false, sides_of(own));
+      !found.text.empty()) {
     alert_once(stats, out, worker,
                cat(found.text, ". The run goes on, but the result may be wrong"),
                cat("Make the machines alike, or add ", found.option));
@@ -341,6 +365,16 @@ void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const Profile& 
   alert_once(stats, out, worker,
              cat(describe(all, sides_of(own), kNamedReasons).text,
                  ". The run goes on, but the workers train different models"));
+}
+
+void add_data_facts(Profile& first, std::span<const Fact> other) {
+  constexpr std::size_t kMaxFacts = 1U << 14U;
+  std::set<std::string> known;
+  for (const Fact& fact : first.facts) known.insert(fact.name);
+  for (const Fact& fact : other) {
+    if (fact.topic == "data" && first.facts.size() < kMaxFacts && known.insert(fact.name).second)
+      first.facts.push_back(fact);
+  }
 }
 
 std::vector<Fact> facts_of(const Profile& profile, const std::string& untrained) {

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <array>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -37,6 +38,10 @@ Status check_inputs(const protocol::Join& own, const std::string& of_run);
 // Notes the machine of a worker that the run has admitted, and warns once of doubtful differences.
 void note_profile(RunStats& stats, Outbox& out, WorkerId worker, const protocol::Profile& own,
                   const protocol::Profile& first);
+
+// The first worker may hold only some partitions of the data. So the first copy of each other
+// partition adds its facts to that worker's, and later copies are compared with them.
+void add_data_facts(protocol::Profile& first, std::span<const protocol::Fact> other);
 
 // Returns what a checkpoint keeps of a script. `untrained` is as in protocol::Join.
 std::vector<protocol::Fact> facts_of(const protocol::Profile& profile,

@@ -202,6 +202,7 @@ struct Compute {
   std::function<void(std::uint32_t shard, Payload, std::size_t offset)> send_ahead = {};
   // [shards] The servers' own values, if they have sent those beside quantized `parameters`.
   std::vector<Payload> exact_parameters = {};
+  double share = 1;  // Share of a batch's samples that each gradient covers.
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
 // encoder->more(). The answer is MoreComputed. A worker never asks while a gradient is being

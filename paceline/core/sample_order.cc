@@ -105,4 +105,10 @@ std::vector<std::uint64_t> PartitionedOrder::samples_in(std::uint32_t partition,
   return samples;
 }
 
+double share_of(std::span<const std::uint32_t> partitions, std::span<const std::uint64_t> sizes) {
+  std::uint64_t own = 0;
+  for (const std::uint32_t partition : partitions) own += sizes[partition];
+  return static_cast<double>(own) / static_cast<double>(std::reduce(sizes.begin(), sizes.end()));
+}
+
 }  // namespace paceline::core

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <span>
 #include <vector>
 
 namespace paceline::core {
@@ -56,5 +57,8 @@ class PartitionedOrder {
   std::uint64_t seed_;
   std::vector<std::uint64_t> starts_;  // [partitions + 1] First sample of each one, and the end.
 };
+
+// Returns the share of all samples that these partitions have. Each one is an index into `sizes`.
+double share_of(std::span<const std::uint32_t> partitions, std::span<const std::uint64_t> sizes);
 
 }  // namespace paceline::core

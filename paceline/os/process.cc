@@ -103,6 +103,18 @@ tl::unexpected<Error> cannot_start(const ProcessSpec& command, int error) {
 
 }  // namespace
 
+Result<std::string> peek_line(int pipe) {
+  int ends[2] = {-1, -1};
+  if (pipe2(ends, O_CLOEXEC | O_NONBLOCK) != 0)
+    return fail(Code::Refused, "the process cannot open another pipe");
+  const Fd reader(ends[0]);
+  const Fd writer(ends[1]);
+  tee(pipe, writer.get(), LineReader::kMaxLine, SPLICE_F_NONBLOCK);
+  std::vector<std::string> lines = LineReader(reader.get()).read();
+  if (lines.empty()) return fail(Code::Unavailable, "the pipe from the agent holds no line");
+  return std::move(lines.front());
+}
+
 std::vector<std::string> LineReader::read() {
   char chunk[65536];
   while (!closed_) {

@@ -14,6 +14,9 @@
 // These functions start child processes and end them.
 namespace paceline::os {
 
+// Returns the first line of a pipe, and leaves it there for the pipe's reader. It does not wait.
+Result<std::string> peek_line(int pipe);
+
 // A LineReader reads lines from a non-blocking descriptor.
 class LineReader {
  public:

@@ -19,21 +19,20 @@
 namespace paceline::protocol {
 
 // Raise this number when a message changes. The handshake refuses a peer with another version.
-inline constexpr std::uint32_t kProtocolVersion = 54;
+inline constexpr std::uint32_t kProtocolVersion = 55;
 
 // A message's position in this list, from 1, is its type number on the wire.
-using MessageVariant =
-    std::variant<Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready,
-                 Lease, Parameters, Pull, Push, PushAck, PushQuery, PushMissing, PushRefused,
-                 Dropped, Held, Decide, Decided, Progress, Ask, Evaluate, Evaluated, Ping, Pong,
-                 Failed, Goodbye, Finish, Extend, Extension, FetchWeights, CommitMarker, Enroll,
-                 Probe, Assign, Bucket, Mean, Commit, Abandon, Report, EpochOver, FetchReplica,
-                 ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered, Unreachable, Reroute,
-                 Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
-                 BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket,
-                 ScriptTiming, SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed,
-                 GroupFailed, GroupBusy, LeaveGroup, Calibrate, SitOut, Calibrated, ShardNorms,
-                 FetchOptimizer, FetchScriptState, ScriptState, PushCorrupt>;
+using MessageVariant = std::variant<
+    Register, Join, Welcome, Expelled, Configure, Initialise, Initialised, Ready, Lease, Parameters,
+    Pull, Push, PushAck, PushQuery, PushMissing, PushRefused, Dropped, Held, Decide, Decided,
+    Progress, Ask, Evaluate, Evaluated, Ping, Pong, Failed, Goodbye, Finish, Extend, Extension,
+    FetchWeights, CommitMarker, Enroll, Probe, Assign, Bucket, Mean, Commit, Abandon, Report,
+    EpochOver, FetchReplica, ReplicaOffer, Notice, Interrupt, Telemetry, Offer, Gathered,
+    Unreachable, Reroute, Lead, Spare, Chunk, ChunksTaken, ShardState, Flush, RollCall, Finding,
+    BackgroundAudit, Merged, Decisions, Rebase, Invitation, Projection, PushBucket, ScriptTiming,
+    SharedEvaluation, Begun, DropSpare, GroupStore, GroupFormed, GroupFailed, GroupBusy, LeaveGroup,
+    Calibrate, SitOut, Calibrated, ShardNorms, FetchOptimizer, FetchScriptState, ScriptState,
+    PushCorrupt, OwnPartitions, DataSet, LearningRates>;
 
 // Returns the position of T in a variant, or the variant's size if T is not in it.
 template <typename T, typename... Types>

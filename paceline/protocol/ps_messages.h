@@ -167,6 +167,21 @@ struct DataPartitions {
 inline constexpr std::uint32_t kMaxPartitions = 1024;
 inline constexpr std::size_t kMaxPartitionName = 200;  // bytes
 
+// A script with partitioned data states its partitions, long before it joins (ADR 33). The answer
+// is DataSet, or Expelled.
+struct OwnPartitions {
+  std::string machine;        // Name of the script's host.
+  DataPartitions partitions;  // Sizes and ascending names of the script's own partitions.
+  bool is_named = true;       // Otherwise the one partition has its host's name, and no copies.
+  bool operator==(const OwnPartitions&) const = default;
+};
+// The whole training set, with the script's own partitions as the held ones. It lists a single
+// partition too.
+struct DataSet {
+  DataPartitions partitions;
+  bool operator==(const DataSet&) const = default;
+};
+
 // A worker or the evaluator asks the coordinator to let it in. The evaluator fills in only the
 // first three fields.
 struct Join {
@@ -400,7 +415,7 @@ struct Update {
   float lr = 0;                          // Scheduled value, times the update's share of a step.
   float share = 0;                       // The update's share of its superstep's planned samples.
   std::optional<Backdating> backdating;  // Without it, the update is a usual step.
-  std::vector<std::uint64_t> weights = {};  // [pushes] Empty under a code.
+  std::vector<std::uint64_t> weights = {};  // [pushes] Empty if the servers decode a code.
   float max_norm = 0;                       // With the next one, the limits of Reduction.
   float max_value = 0;
   std::optional<double> norm = {};  // Norm of the mean over all shards, if `max_norm` needs it.
@@ -491,6 +506,14 @@ struct ScriptState {
   std::uint64_t number = 0;
   std::uint64_t bytes = 0;  // 0 if the sender has no state.
   bool operator==(const ScriptState&) const = default;
+};
+
+// With partitioned data, each script validates on other samples, and a scheduler may follow that
+// metric. So the main script tells the others its learning rates, through the coordinator.
+struct LearningRates {
+  std::uint64_t step = 0;     // Counted from the run's start.
+  std::vector<double> rates;  // [groups]
+  bool operator==(const LearningRates&) const = default;
 };
 
 // ---- evaluation ----

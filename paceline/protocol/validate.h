@@ -162,6 +162,11 @@ inline std::string_view validate(const DataPartitions& partitions) {
   return require(ascends && (held.empty() || held.back() < sizes.size()),
                  "held partitions that are unknown or out of order");
 }
+inline std::string_view validate(const OwnPartitions& own) {
+  const std::vector<std::string>& names = own.partitions.names;
+  const bool ascends = std::ranges::adjacent_find(names, std::greater_equal{}) == names.end();
+  return require(ascends && !names.empty(), "no partitions, or names that are out of order");
+}
 inline std::string_view validate(const Join& join) {
   return require(join.parameter_count <= kMaxFloats, "too many parameters");
 }

@@ -53,6 +53,11 @@ Exchange::Answer Exchange::next(std::uint64_t until, protocol::Range& positions)
   return task_ == Task::Hold ? Answer::Hold : Answer::Train;
 }
 
+std::vector<std::uint32_t> Exchange::partitions() {
+  const MutexLock lock(mutex_);
+  return partitions_;
+}
+
 std::vector<protocol::Range> Exchange::upcoming(std::size_t max_batches) {
   const MutexLock lock(mutex_);
   std::vector<protocol::Range> batches;
@@ -159,6 +164,14 @@ Exchange::Answer Exchange::await_optimizer(core::Checkpoint& state) {
   return Answer::Return;
 }
 
+Exchange::Answer Exchange::await_rates(std::uint64_t step, protocol::LearningRates& rates) {
+  const MutexLock lock(mutex_);
+  if ((rates_.rates.empty() || rates_.step < step) && !over_) changed_.wait_for(mutex_, kMaxWait);
+  rates = rates_;
+  if (!rates.rates.empty() && rates.step >= step) return Answer::Return;
+  return over_ ? Answer::Over : Answer::Wait;
+}
+
 core::Stop Exchange::ending() {
   const MutexLock lock(mutex_);
   return over_.value_or(core::Stop{});
@@ -174,6 +187,10 @@ void Exchange::leased(const protocol::Lease& samples) {
 void Exchange::heard(const protocol::Message& message) {
   const MutexLock lock(mutex_);
   if (const auto* welcome = std::get_if<protocol::Welcome>(&message)) start_ = welcome->start;
+  if (const auto* rates = std::get_if<protocol::LearningRates>(&message)) {
+    rates_ = *rates;
+    changed_.notify_all();
+  }
 }
 
 void Exchange::take(core::ps::ForScript news) {
@@ -217,6 +234,7 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
                                                          core::ps::ConstShards parameters,
                                                          core::ps::Shards gradient) {
   const MutexLock lock(mutex_);
+  partitions_.assign(batch.partitions.begin(), batch.partitions.end());
   if (!exact_.empty()) {  // The script may save its model before it begins this batch.
     write_model(core::ps::views_of(exact_));
     positions_ = {batch.begin, batch.count};

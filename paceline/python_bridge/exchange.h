@@ -45,6 +45,8 @@ class Exchange final : public core::ps::Trainer {
   // servers' parameters. The answer is Return if they begin at `until` or later. The batch then
   // waits for the script's next loop.
   Answer next(std::uint64_t until, protocol::Range& positions) PACELINE_EXCLUDES(mutex_);
+  // Returns the BatchRequest::partitions of the batch of next().
+  std::vector<std::uint32_t> partitions() PACELINE_EXCLUDES(mutex_);
   // Returns up to `max_batches` batches that probably come after that of next(). It does not wait.
   std::vector<protocol::Range> upcoming(std::size_t max_batches) PACELINE_EXCLUDES(mutex_);
   // Copies some of the parameters with which the open step began. Returns false outside a step.
@@ -72,6 +74,9 @@ class Exchange final : public core::ps::Trainer {
   Payload take_first_state() PACELINE_EXCLUDES(mutex_);
   // Waits a moment for the answer to FetchOptimizer. Returns Return with that answer, Wait or Over.
   Answer await_optimizer(core::Checkpoint& state) PACELINE_EXCLUDES(mutex_);
+  // Waits a moment for the main script's rates of `step` or a later one. Returns Return with them,
+  // Wait or Over.
+  Answer await_rates(std::uint64_t step, protocol::LearningRates& rates) PACELINE_EXCLUDES(mutex_);
   // Returns why the run has ended, after the answer Over.
   core::Stop ending() PACELINE_EXCLUDES(mutex_);
   // The script will not call again, whatever the last answer asked of it.
@@ -118,9 +123,11 @@ class Exchange final : public core::ps::Trainer {
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
   core::ps::Shards gradient_ PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
   core::OnFinal on_final_ PACELINE_GUARDED_BY(mutex_);
-  protocol::Range positions_ PACELINE_GUARDED_BY(mutex_);  // Those of the last step.
+  protocol::Range positions_ PACELINE_GUARDED_BY(mutex_);              // Those of the last step.
+  std::vector<std::uint32_t> partitions_ PACELINE_GUARDED_BY(mutex_);  // The same.
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);
   std::string start_ PACELINE_GUARDED_BY(mutex_);
+  protocol::LearningRates rates_ PACELINE_GUARDED_BY(mutex_);  // The main script's last ones.
   core::ps::ForScript news_ PACELINE_GUARDED_BY(mutex_);
   core::ps::BatchResult last_ PACELINE_GUARDED_BY(mutex_);
 };

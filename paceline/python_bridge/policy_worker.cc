@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/parameter_server/data_set.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/python_bridge/description.h"
 #include "paceline/runtime/job.h"
@@ -25,6 +26,11 @@ core::ps::TrainerInfo info_of(const nlohmann::json& description) {
   info.profile = profile_of(description);
   info.memory = memory_of(description);
   info.has_script_state = true;
+  if (const nlohmann::json& data = description.at("data_set"); !data.is_null()) {
+    const protocol::DataPartitions set{data.at("sizes"), data.at("held"), data.at("names")};
+    info.inputs = core::ps::data_set_text(set);
+    if (set.sizes.size() > 1) info.partitions = set;
+  }
   return info;
 }
 

@@ -23,6 +23,8 @@ struct HostNames {
   bool operator==(const HostNames&) const = default;
 };
 
+inline constexpr Duration kJobTimeout = std::chrono::seconds(10);
+
 // A child reads this line first.
 struct Job {
   std::string id;

@@ -29,7 +29,6 @@ namespace {
 
 // Fresh pages cost more than the update that fills them, so buffers must outlast a long step.
 constexpr Duration kTrimPool = std::chrono::seconds(20);
-constexpr Duration kJobTimeout = std::chrono::seconds(10);
 constexpr Duration kSendTimeout = std::chrono::seconds(1);
 const core::StopRequested kAgentEnded{ExitCode::Terminated, "the agent has ended"};
 

@@ -2,6 +2,7 @@
 
 #include "paceline/algo/optim/optimizer.h"
 #include "paceline/python_bridge/policy_worker.h"
+#include "paceline/runtime/watchdog.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {
@@ -42,6 +43,10 @@ void bind_batches(PolicyClass& type) {
             return std::pair(answer, Batch(batch.begin, batch.count));
           },
           "until"_a, kNoGil, "Also returns the first position and the size of the newest batch.")
+      .def(
+          "partitions", [](PolicyWorker& self) { return self.exchange().partitions(); }, kNoGil,
+          "Returns the partitions whose samples the worker trains in that batch. An empty list "
+          "stands for all.")
       .def(
           "upcoming",
           [](PolicyWorker& self, std::size_t max_batches) {
@@ -117,6 +122,21 @@ void bind_reports(PolicyClass& type) {
             self.tell({Finding{Finding::Effect::Unchecked, kind, text}});
           },
           "kind"_a, "text"_a, kNoGil, "The finding is sent at once.")
+      .def(
+          "share_rates",
+          [](PolicyWorker& self, std::uint64_t step, const std::vector<double>& rates) {
+            self.tell({protocol::LearningRates{step, rates}});
+          },
+          "step"_a, "rates"_a, kNoGil)
+      .def(
+          "await_rates",
+          [](PolicyWorker& self, std::uint64_t step) {
+            const runtime::Watchdog::Scope waiting(runtime::Watchdog::Kind::Waiting);
+            protocol::LearningRates heard;
+            const Answer answer = self.exchange().await_rates(step, heard);
+            return std::tuple(answer, heard.step, heard.rates);
+          },
+          "step"_a, kNoGil, "Also returns the step of the main script's last rates, and the rates.")
       .def(
           "start", [](PolicyWorker& self) { return decoded(self.exchange().start()); },
           "Returns the `start` in the description of the run's first script, once `next` has given "

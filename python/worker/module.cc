@@ -9,4 +9,5 @@ NB_MODULE(_worker, module) {
   paceline::python::bind_sparse(module);
   paceline::python::bind_lockstep(module);
   paceline::python::bind_policy(module);
+  paceline::python::bind_partitions(module);
 }

@@ -31,6 +31,7 @@ void bind_process(nb::module_& module);
 void bind_sparse(nb::module_& module);
 void bind_lockstep(nb::module_& module);
 void bind_policy(nb::module_& module);
+void bind_partitions(nb::module_& module);
 
 // Works like nb::gil_scoped_release, but is safe in daemon threads. Before version 3.14, an exiting
 // Python ends such a thread by unwinding its stack, which would abort the process in a destructor.

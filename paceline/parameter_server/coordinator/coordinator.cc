@@ -292,6 +292,7 @@ void Coordinator::worker_died(WorkerId worker, const ProcessDied& died) {
   lower_memory_limit(metrics_.stats(), out_, died);
   if (!died.returns) roster_.ended(worker);
   if (!died.returns && startup_) startup_->quorum().ended(worker);
+  data_set_.forget(worker);
   if (restore_) restore_->forget(worker);
   if (recovery()) recovery()->stop_awaiting(worker);
   if (training_ && training_->is_leaving(worker)) {
@@ -336,6 +337,7 @@ void Coordinator::on(const MachinesChanged& changed) {
   for (const WorkerId worker : change.gone) {
     const NodeId node = worker_node(worker);
     held_back_.erase(worker);
+    data_set_.forget(worker);
     if (restore_) restore_->forget(worker);
     if (training_ && training_->is_leaving(worker)) remove(worker, std::nullopt);
     remove(worker, failure_of(node, FailureCause::Connection, "the run has lost its machine"));
@@ -416,6 +418,7 @@ void Coordinator::tick() {
   remove_silent();
   scripts_.tick();
   admit_deferred();
+  await_data_set();
   if (is_finished_) return;
   if (training_) {
     training_->tick(failures_.exit_code());
@@ -432,6 +435,12 @@ void Coordinator::tick() {
   advance();
   if (is_finished_) return;
   if (training_ && !shutdown_ && metrics_.is_record_due()) metrics_.record(log_.repeated());
+}
+
+// The scripts cannot join before they know the set, so their time to start begins after this wait.
+void Coordinator::await_data_set() {
+  if (const std::optional<Stop> stop = data_set_.tick()) return end(*stop);
+  if (startup_ && data_set_.is_waiting()) startup_->postpone(kCoordinatorTick);
 }
 
 // The next coordinator does not know the strikes. It would wait for a banned main worker again, and
@@ -609,6 +618,10 @@ bool Coordinator::is_current(WorkerId worker, Incarnation incarnation) {
   return false;
 }
 
+void Coordinator::from_worker(WorkerId worker, const protocol::OwnPartitions& own) {
+  data_set_.take(worker, own);
+}
+
 void Coordinator::from_worker(WorkerId worker, const protocol::Join& join) {
   if (join.process_id == 0 || shutdown_)
     return;  // The worker learns of the end when the model is saved.
@@ -686,6 +699,14 @@ void Coordinator::from_worker(WorkerId worker, const protocol::Progress& progres
 
 void Coordinator::from_worker(WorkerId worker, const protocol::ScriptTiming& timing) {
   metrics_.stats().workers[worker.value].timing = timing;
+}
+
+// The main script repeats the message while it waits, so the coordinator keeps nothing of it.
+void Coordinator::from_worker(WorkerId worker, const protocol::LearningRates& rates) {
+  if (worker != roster_.machines().main()) return;
+  for (const WorkerId other : roster_.members()) {
+    if (other != worker) out_.send(worker_node(other), rates);
+  }
 }
 
 void Coordinator::from_worker(WorkerId, const protocol::Finding& finding) {

@@ -9,6 +9,7 @@
 #include "paceline/core/hang_detector.h"
 #include "paceline/parameter_server/coordinator/best_model.h"
 #include "paceline/parameter_server/coordinator/code_watch.h"
+#include "paceline/parameter_server/coordinator/membership/data_set_agreement.h"
 #include "paceline/parameter_server/coordinator/membership/partition_watch.h"
 #include "paceline/parameter_server/coordinator/restore.h"
 #include "paceline/parameter_server/coordinator/shutdown.h"
@@ -74,12 +75,14 @@ class Coordinator {
   void from_server(std::uint32_t server, const protocol::Pong& pong);
   void from_server(std::uint32_t server, const protocol::ShardState& head, const Payload& payload);
   // Messages from a worker that has a slot.
+  void from_worker(WorkerId worker, const protocol::OwnPartitions& own);
   void from_worker(WorkerId worker, const protocol::Join& join);
   void from_worker(WorkerId worker, const protocol::Finding& finding);
   void from_worker(WorkerId worker, const protocol::Ready& ready);
   void from_worker(WorkerId worker, const protocol::Ask& ask);
   void from_worker(WorkerId worker, const protocol::Progress& progress);
   void from_worker(WorkerId worker, const protocol::ScriptTiming& timing);
+  void from_worker(WorkerId worker, const protocol::LearningRates& rates);
   void from_worker(WorkerId worker, const protocol::Goodbye& goodbye);
   void from_worker(WorkerId worker, const protocol::Chunk& chunk, const Payload& payload);
   void from_worker(WorkerId worker, const protocol::ScriptState& state);
@@ -95,6 +98,7 @@ class Coordinator {
   bool is_current(WorkerId worker, Incarnation incarnation);
   Recovery* recovery() { return startup_ ? &startup_->recovery() : nullptr; }
   void tick();
+  void await_data_set();
   void watch_partitions();
   void regroup(const Stop& stop);
   void remove_silent();
@@ -132,6 +136,7 @@ class Coordinator {
   ScriptStates scripts_{options_, out_, roster_, metrics_.stats()};
   Checkpointer checkpointer_;
   Admission admission_;
+  DataSetAgreement data_set_{options_, out_, roster_, metrics_.stats()};
   SlowdownWatch slowdown_{options_, roster_, strategy_, metrics_.stats()};
   PartitionWatch partitions_{options_, out_, roster_, strategy_, metrics_.stats()};
 

@@ -12,13 +12,15 @@ namespace paceline::core::ps {
 
 PartitionedGroup::PartitionedGroup(Run run, protocol::Coding coding) : run_(std::move(run)) {
   const CodeLibrary& codes = *run_.options.codes;
-  coding.seed = run_.options.seed;
-  const bool is_code = !coding.partitions.empty() && plan(codes, std::move(coding));
-  if (is_code && code().partitions() == run_.partitions) return;
+  const auto adopt = [&](protocol::Coding chosen) {
+    chosen.seed = run_.options.seed;
+    chosen.has_plain_pushes = run_.options.stream_unit == StreamUnit::Batches;
+    return !chosen.partitions.empty() && plan(codes, std::move(chosen));
+  };
+  if (adopt(std::move(coding)) && code().partitions() == run_.partitions) return;
   std::vector<std::uint32_t> all(run_.partitions);
   std::iota(all.begin(), all.end(), 0U);
-  const bool is_made = plan(
-      codes, {.spec = run_.spec, .workers = 1, .seed = run_.options.seed, .partitions = {all}});
+  const bool is_made = adopt({.spec = run_.spec, .workers = 1, .partitions = {all}});
   PACELINE_CHECK(is_made, "the configuration's code was checked");
 }
 

@@ -330,9 +330,9 @@ bool Training::take(std::uint32_t server, const protocol::Held& held) {
 
 // Under a code, each gradient of a step covers one partition of the superstep.
 void Training::time_step(const PendingPush& push) {
-  const std::uint32_t partitions = strategy_.code() ? strategy_.code()->partitions() : 1;
-  const double share = static_cast<double>(count_of(push.trained)) /
-                       static_cast<double>(assignment_->step_size() * partitions);
+  const double share = assignment_->share_of(push.id.worker) *
+                       static_cast<double>(count_of(push.trained)) /
+                       static_cast<double>(assignment_->step_size() * assignment_->batches());
   if (const auto exchange = costs_.pushed(push.id, share, out_.now()))
     compression_.exchanged(push.id, *exchange);
   links_.pushed(push.id.worker, push.arrival);

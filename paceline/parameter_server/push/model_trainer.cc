@@ -20,13 +20,17 @@ ModelTrainer::ModelTrainer(GradientSource& source, std::uint64_t dataset_size, s
 
 Result<std::vector<std::uint64_t>> ModelTrainer::samples_of(const BatchRequest& batch) const {
   const auto& [sizes, held, names] = info_.partitions;
-  const bool is_held = batch.partition ? std::ranges::binary_search(held, *batch.partition)
-                                       : held.size() == sizes.size();
+  const bool is_held = batch.partitions.empty() ? held.size() == sizes.size()
+                                                : std::ranges::includes(held, batch.partitions);
   if (!is_held) return fail(Code::InvalidArgument, "this worker lacks a partition of the batch");
   const PartitionedOrder order(batch.seed, sizes.empty() ? std::vector{info_.dataset_size} : sizes);
-  if (batch.partition) return order.samples_in(*batch.partition, batch.begin, batch.count);
-  std::vector<std::uint64_t> samples(batch.count);
-  for (std::uint64_t i = 0; i < batch.count; ++i) samples[i] = order.sample_at(batch.begin + i);
+  std::vector<std::uint64_t> samples;
+  for (const std::uint32_t partition : batch.partitions) {
+    std::ranges::copy(order.samples_in(partition, batch.begin, batch.count),
+                      std::back_inserter(samples));
+  }
+  for (std::uint64_t i = 0; batch.partitions.empty() && i < batch.count; ++i)
+    samples.push_back(order.sample_at(batch.begin + i));
   return samples;
 }
 
@@ -41,7 +45,7 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
   if (!samples) return fail(samples.error());
   // The seed depends on the samples alone, so dropout is the same whoever computes the batch.
   Rng rng = Rng(batch.seed).stream("batch", batch.begin);
-  if (batch.partition) rng = rng.stream("partition", *batch.partition);
+  for (const std::uint32_t partition : batch.partitions) rng = rng.stream("partition", partition);
   GradientTask task{.samples = std::move(*samples),
                     .parameters = {parameters.begin(), parameters.end()},
                     .gradient = {gradient.begin(), gradient.end()},

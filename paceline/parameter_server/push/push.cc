@@ -11,6 +11,7 @@
 #include "paceline/algo/optim/mean.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
+#include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
@@ -28,10 +29,14 @@ Error no_codes(const protocol::Coding& coding) {
 }
 
 // A plain push is the gradient of one batch. If the batch fails, the push has no samples.
-class PlainEncoder final : public GradientEncoder {
+class PlainEncoder : public GradientEncoder {
  public:
-  explicit PlainEncoder(const EncoderOptions& options)
-      : pool_(*options.pool), seed_(options.seed), tensors_(options.tensors) {}
+  // See BatchRequest::partitions.
+  explicit PlainEncoder(const EncoderOptions& options, std::vector<std::uint32_t> partitions = {})
+      : pool_(*options.pool),
+        seed_(options.seed),
+        tensors_(options.tensors),
+        partitions_(std::move(partitions)) {}
 
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
@@ -49,9 +54,9 @@ class PlainEncoder final : public GradientEncoder {
         offset -= open;
       }
     };
-    auto result = trainer.compute_gradient(
-        {seed_, compute.begin, compute.count, cancelled, on_final, &computed.failed_loss},
-        views_of(compute.parameters), gradient);
+    auto result = trainer.compute_gradient({seed_, compute.begin, compute.count, cancelled,
+                                            on_final, &computed.failed_loss, partitions_},
+                                           views_of(compute.parameters), gradient);
     const Result<double> norm =
         result.and_then([&](const BatchResult&) { return checked_norm(computed.parts); });
     if (!norm) {
@@ -86,7 +91,39 @@ class PlainEncoder final : public GradientEncoder {
   BufferPool& pool_;
   std::uint64_t seed_;
   std::vector<Tensor> tensors_;
+  std::vector<std::uint32_t> partitions_;
 };
+
+// Pushes one gradient for all samples that a step has in the partitions of the worker's group. The
+// step cannot go without them, so a gradient that fails is an error.
+class GroupEncoder final : public PlainEncoder {
+ public:
+  GroupEncoder(const EncoderOptions& options, const std::vector<std::uint32_t>& partitions)
+      : PlainEncoder(options, partitions), share_(share_of(partitions, options.partition_sizes)) {}
+
+  double share() const override { return share_; }
+
+  GradientComputed make(Trainer& trainer, const Compute& compute,
+                        const std::atomic<bool>& cancelled) override {
+    GradientComputed computed = PlainEncoder::make(trainer, compute, cancelled);
+    if (!cancelled) computed.error = computed.problem;
+    return computed;
+  }
+
+ private:
+  double share_;
+};
+
+Result<std::shared_ptr<GradientEncoder>> make_group_encoder(const EncoderOptions& options,
+                                                            std::uint32_t slot) {
+  const auto& groups = options.coding.partitions;
+  if (slot >= groups.size() || groups[slot].empty() ||
+      std::ranges::max(groups[slot]) >= options.partition_sizes.size()) {
+    return fail(Code::InvalidArgument, "the run's code is for other partitions");
+  }
+  return with_quantization(std::make_shared<GroupEncoder>(options, groups[slot]), options,
+                           groups[slot].front());
+}
 
 // This merger takes the weighted mean of pushes without a code.
 class PlainMerger final : public PushMerger {
@@ -224,14 +261,15 @@ Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOpti
   if (options.coding.spec.empty())
     return with_quantization(std::make_shared<PlainEncoder>(options), options);
   if (codes == nullptr) return fail(no_codes(options.coding));
-  if (!slot_in(options.coding, options.worker))
-    return std::make_shared<PlainEncoder>(options);  // It gets no step.
+  const std::optional<std::uint32_t> slot = slot_in(options.coding, options.worker);
+  if (!slot) return std::make_shared<PlainEncoder>(options);  // It gets no step.
+  if (options.coding.has_plain_pushes) return make_group_encoder(options, *slot);
   return codes->encoder(options);
 }
 
 Result<std::unique_ptr<PushMerger>> make_push_merger(const protocol::Configure& configure,
                                                      const CodeLibrary* codes) {
-  if (configure.coding.spec.empty()) return std::make_unique<PlainMerger>(configure);
+  if (!configure.coding.needs_decoding()) return std::make_unique<PlainMerger>(configure);
   if (codes == nullptr) return fail(no_codes(configure.coding));
   return codes->merger(configure);
 }

@@ -56,7 +56,9 @@ class GradientEncoder {
  public:
   virtual ~GradientEncoder() = default;
 
-  // Any thread may call this.
+  // Any thread may call these two.
+  // Returns the share of a batch's samples that each gradient covers.
+  virtual double share() const { return 1; }
   // Counts the gradients that a step of `count` samples computes, one after the other.
   virtual std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const;
 

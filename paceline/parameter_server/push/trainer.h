@@ -52,8 +52,8 @@ struct BatchRequest {
   OnFinal on_final = {};  // May be empty.
   // If set, receives the loss of a batch that fails because its gradient is not finite.
   float* failed_loss = nullptr;
-  // If set, the batch has only those samples of the range that are in this partition of the data.
-  std::optional<std::uint32_t> partition = {};
+  // Unless this is empty, the batch has only the range's samples of these partitions of the data.
+  std::span<const std::uint32_t> partitions = {};
 };
 
 struct BatchResult {

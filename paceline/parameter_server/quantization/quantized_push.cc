@@ -88,6 +88,7 @@ class QuantizingEncoder final : public GradientEncoder {
                     std::uint32_t group)
       : plain_(std::move(plain)), options_(std::move(options)), group_(group) {}
 
+  double share() const override { return plain_->share(); }
   std::uint32_t gradients(std::uint64_t count, std::uint64_t batch) const override {
     return plain_->gradients(count, batch);
   }

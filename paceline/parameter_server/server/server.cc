@@ -190,7 +190,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
 // Returns true if the values are corrupt.
 bool Server::report_if_corrupt(const PushId& push, const Payload& payload, double stated_norm) {
   std::span<const ShardPart> parts = configure_.parts;
-  if (!configure_.coding.spec.empty()) parts = {};  // A code word has another layout.
+  if (configure_.coding.needs_decoding()) parts = {};  // A code word has another layout.
   const Status intact = check_values(floats(payload), parts, stated_norm);
   if (!intact) out_.send(kCoordinator, protocol::PushCorrupt{push, intact.error().what});
   return !intact;

@@ -9,7 +9,8 @@ void ComputeSlot::begin_batch(const Compute& compute, Time now) {
   state_ = State::Busy;
   began_ = now;
   const std::uint64_t part = std::min({compute.count, compute.batch, split_.positions});
-  const double share = static_cast<double>(part) / static_cast<double>(split_.positions);
+  const double share =
+      compute.share * static_cast<double>(part) / static_cast<double>(split_.positions);
   floor_ = now + std::chrono::round<Duration>(step_floor_ * compute.gradients * share);
 }
 

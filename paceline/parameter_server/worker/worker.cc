@@ -231,6 +231,7 @@ void Worker::compute_next() {
   if (!compute) return;
   compute->encoder = stay_->encoder;
   compute->gradients = stay_->gradients = stay_->encoder->gradients(compute->count, compute->batch);
+  compute->share = stay_->encoder->share();
   stay_->shards.move_parameters_to(*compute);
   compute->exact_parameters = stay_->pulls.take_exact();
   slot_.begin_batch(*compute, out_.now());

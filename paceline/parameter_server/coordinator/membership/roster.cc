@@ -158,8 +158,12 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
     if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
   }
+  const bool is_partitioned = !join.partitions.sizes.empty();
+  if (has_model() && is_partitioned) add_data_facts(first_.profile, join.profile.facts);
   if (has_model()) return {};
   first_ = join;
+  if (options_.history.resume && is_partitioned)
+    add_data_facts(first_.profile, options_.history.resume->facts);
   if (start_.empty())
     start_ = options_.history.resume ? options_.history.resume->start : join.start;
   split_ = split;

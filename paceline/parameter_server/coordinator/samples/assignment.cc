@@ -5,16 +5,34 @@
 #include <deque>
 #include <limits>
 #include <map>
+#include <set>
 #include <utility>
 
+#include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/coordinator/samples/leased_samples.h"
 #include "paceline/parameter_server/coordinator/samples/part_count.h"
 
 namespace paceline::core::ps {
 namespace {
 
+constexpr double kWeightResolution = 0x1p32;
+
 double ratio(std::uint64_t part, std::uint64_t whole) {
   return static_cast<double>(part) / static_cast<double>(std::max<std::uint64_t>(whole, 1));
+}
+
+// Converts the weights that scripts have given their pushes. `fallback` gives a missing one.
+Weights weigh_as_scripts_say(std::span<const PendingPush> pushes, const auto& fallback) {
+  double largest = std::numeric_limits<double>::min();
+  for (const PendingPush& push : pushes)
+    largest = std::max(largest, push.reduction.weight.value_or(0));
+  Weights weights;
+  for (const PendingPush& push : pushes) {
+    const std::optional<double>& own = push.reduction.weight;
+    weights.add(own ? static_cast<std::uint64_t>(std::max(*own, 0.0) / largest * kWeightResolution)
+                    : fallback(push));
+  }
+  return weights;
 }
 
 // Each sample goes to one worker.
@@ -104,19 +122,11 @@ class EqualParts : public Disjoint {
 
   // Only the script knows its tokens, and the samples of an epoch's short last batch.
   Weights weigh(std::span<const PendingPush> pushes) const override {
-    constexpr double kResolution = 0x1p32;
-    double largest = std::numeric_limits<double>::min();
-    std::uint64_t positions = 0;
-    for (const PendingPush& push : pushes) {
-      largest = std::max(largest, push.reduction.weight.value_or(0));
-      positions += count_of(push.trained);
-    }
-    Weights weights{.share = ratio(positions, step_size())};
-    for (const PendingPush& push : pushes) {
-      const std::optional<double>& own = push.reduction.weight;
-      weights.add(own ? static_cast<std::uint64_t>(std::max(*own, 0.0) / largest * kResolution)
-                      : count_of(push.trained));
-    }
+    const auto positions = [](const PendingPush& push) { return count_of(push.trained); };
+    std::uint64_t all = 0;
+    for (const PendingPush& push : pushes) all += positions(push);
+    Weights weights = weigh_as_scripts_say(pushes, positions);
+    weights.share = ratio(all, step_size());
     return weights;
   }
 
@@ -281,7 +291,7 @@ class OneBatchAtATime final : public EqualParts {
 };
 
 // The samples of a superstep are leased together, to all workers, and are applied together.
-class SharedSuperstep final : public Assignment {
+class SharedSuperstep : public Assignment {
  public:
   SharedSuperstep(std::uint64_t batch_size, std::uint32_t partitions, std::uint64_t size,
                   Ledger& ledger, std::optional<Batch> superstep)
@@ -292,6 +302,7 @@ class SharedSuperstep final : public Assignment {
         superstep_(superstep) {}
 
   std::uint64_t step_size() const override { return partitions_ * batch_size_; }
+  std::uint32_t batches() const override { return partitions_; }
   bool has_more_for(WorkerId) const override { return ledger_.has_free(); }
 
   std::optional<Batch> lease(WorkerId worker) override {
@@ -328,6 +339,39 @@ class SharedSuperstep final : public Assignment {
   std::optional<Batch> superstep_;  // null: none is leased
 };
 
+// A superstep is one batch of a script, whose samples lie in the partitions of the data. Each group
+// pushes the mean gradient of its own samples. The update weights these means, as it does the parts
+// of a batch, and so needs no decoding (ADR 33).
+class GroupMeans final : public SharedSuperstep {
+ public:
+  GroupMeans(const Strategy& strategy, std::uint64_t positions, Ledger& ledger,
+             std::optional<Batch> superstep)
+      : SharedSuperstep(positions, 1, positions, ledger, superstep), strategy_(strategy) {}
+
+  double share_of(WorkerId worker) const override {
+    return core::share_of(strategy_.partitions_of(worker), strategy_.holders().sizes());
+  }
+
+  // Only one push of each group counts.
+  Weights weigh(std::span<const PendingPush> pushes) const override {
+    const Weights own = weigh_as_scripts_say(pushes, [&](const PendingPush& push) {
+      return static_cast<std::uint64_t>(share_of(push.id.worker) * kWeightResolution);
+    });
+    Weights weights{.share = 1};
+    std::set<std::uint32_t> counted;  // The first partition of each group.
+    for (std::size_t i = 0; i < pushes.size(); ++i) {
+      const auto partitions = strategy_.partitions_of(pushes[i].id.worker);
+      const bool counts =
+          own.each[i] > 0 && !partitions.empty() && counted.insert(partitions.front()).second;
+      weights.add(counts ? own.each[i] : 0);
+    }
+    return weights;
+  }
+
+ private:
+  const Strategy& strategy_;
+};
+
 }  // namespace
 
 std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
@@ -336,6 +380,8 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
                                             Ledger& ledger, std::optional<Batch> superstep) {
   const BatchSplit& split = roster.split();
   if (const GradientCode* const code = strategy.code()) {
+    if (strategy.group()->coding().has_plain_pushes)
+      return std::make_unique<GroupMeans>(strategy, split.positions, ledger, superstep);
     const std::uint64_t size =
         split.is_split() ? split.partition_size(code->partitions()) : options.batch_size;
     return std::make_unique<SharedSuperstep>(size, code->partitions(), roster.superstep_size(),

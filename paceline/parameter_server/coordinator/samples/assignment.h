@@ -55,6 +55,9 @@ class Assignment {
   virtual ~Assignment() = default;
 
   virtual std::uint64_t step_size() const = 0;  // Maximum number of samples in a worker's step.
+  virtual std::uint32_t batches() const { return 1; }  // In a step. A code has several.
+  // Returns the share of a batch's samples that each gradient of the worker covers.
+  virtual double share_of(WorkerId) const { return 1; }
   // Samples to lease in advance, for a worker with this protocol::Join::reads_ahead.
   virtual std::uint64_t ahead(std::uint64_t reads_ahead) const { return reads_ahead; }
   virtual bool has_more_for(WorkerId worker) const = 0;

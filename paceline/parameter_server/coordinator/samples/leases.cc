@@ -14,7 +14,7 @@ Leases::Leases(Parts parts, std::map<WorkerId, WorkerLease> workers)
 
 protocol::Lease Leases::message_for(WorkerId id) const {
   const WorkerLease& worker = workers_[id.value];
-  const std::uint32_t partitions = strategy_.code() ? strategy_.code()->partitions() : 1;
+  const std::uint32_t partitions = assignment_.batches();
   return {.incarnation = worker.incarnation,
           .step = worker.step,
           .batch = assignment_.step_size() / partitions,

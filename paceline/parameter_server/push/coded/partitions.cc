@@ -39,7 +39,7 @@ BatchRequest Partitions::request_for(std::size_t held, const Compute& compute,
             .begin = compute.begin,
             .count = compute.count,
             .cancelled = cancelled,
-            .partition = partition};
+            .partitions = std::span(partitions_).subspan(held, 1)};
   return {seed_, compute.begin + partition * compute.batch,
           samples_of(held, {compute.begin, compute.count}, compute.batch), cancelled};
 }

@@ -1,0 +1,55 @@
+#pragma once
+
+#include <map>
+#include <optional>
+
+#include "paceline/core/outbox.h"
+#include "paceline/core/run_stats.h"
+#include "paceline/parameter_server/coordinator/membership/roster.h"
+
+namespace paceline::core::ps {
+
+// A script needs the length of its training set before it can create its scheduler, and so before
+// it joins the run. If the data is partitioned, each script therefore states its own partitions
+// first. The hosts that start the run define the set, and this class tells it to them (ADR 33).
+//
+// Invariants:
+//   (1) a run has one set, also after a new coordinator and after a resume;
+//   (2) the set does not depend on the order in which the hosts state their partitions;
+//   (3) a script waits for the set at most options.quorum.timeout.
+class DataSetAgreement {
+ public:
+  DataSetAgreement(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
+                   RunStats& stats)
+      : options_(options), out_(out), roster_(roster), stats_(stats) {}
+
+  // The worker repeats its message until it gets the set, or a refusal.
+  void take(WorkerId worker, const protocol::OwnPartitions& own);
+  void forget(WorkerId worker) { waiting_.erase(worker); }  // Its process or its host is gone.
+  // Returns why the run must end, once the wait is too long.
+  std::optional<Stop> tick();
+  bool is_waiting() const { return !waiting_.empty(); }
+
+ private:
+  struct Attendance {
+    std::uint32_t hosts = 0;        // Hosts whose scripts have all stated their partitions.
+    std::vector<std::string> late;  // Names of the scripts that still start.
+  };
+
+  Status check_against_others(WorkerId worker, const protocol::OwnPartitions& own) const;
+  std::optional<protocol::DataPartitions> find_set() const;
+  Attendance attendance() const;
+  void answer_if_known();
+  void refuse(WorkerId worker, const Error& error);
+
+  const CoordinatorOptions& options_;
+  Outbox& out_;
+  const Roster& roster_;
+  RunStats& stats_;
+  std::map<WorkerId, protocol::OwnPartitions> waiting_;
+  Time waits_since_{};
+  Reminder reminder_;
+  std::uint32_t reported_hosts_ = 0;
+};
+
+}  // namespace paceline::core::ps

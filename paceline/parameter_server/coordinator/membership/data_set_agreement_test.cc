@@ -1,0 +1,84 @@
+#include "paceline/parameter_server/data_set.h"
+#include "tests/fixtures/parameter_server/coordinator/testing.h"
+
+namespace paceline::core::ps::coordinator_test {
+
+class DataSetAgreementTest : public CoordinatorTest {
+ protected:
+  // Host i has worker i.
+  void make_hosts(std::uint32_t hosts, std::uint32_t min_machines) {
+    for (std::uint32_t i = 0; i < hosts; ++i)
+      options_.machines.push_back({.first_worker = i, .workers = 1, .is_local = i == 0, .id = i});
+    options_.quorum = {.machines = min_machines, .timeout = std::chrono::seconds(1000)};
+    options_.stream_unit = StreamUnit::Batches;
+    make("bsp", 1);
+  }
+  Outputs state(std::uint32_t worker, std::vector<std::string> names,
+                std::vector<std::uint64_t> sizes, bool is_named = true) {
+    const protocol::DataPartitions own{.sizes = std::move(sizes), .names = std::move(names)};
+    return step_in(worker_node({worker}), protocol::OwnPartitions{"host", own, is_named});
+  }
+  static std::string refusal(const Outputs& outputs) {
+    const auto expelled = sent<protocol::Expelled>(outputs);
+    return expelled.empty() ? "" : expelled[0].why;
+  }
+  static protocol::DataSet north_and_south(std::vector<std::uint32_t> held) {
+    return {{{3, 5}, std::move(held), {"north", "south"}}};
+  }
+};
+
+TEST_F(DataSetAgreementTest, TheSetIsTheUnionOfAllHostsThatStart) {
+  make_hosts(3, 2);
+  EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), IsEmpty());
+  EXPECT_THAT(sent<protocol::DataSet>(state(2, {"south"}, {5})), IsEmpty())
+      << "the third host is there, and could not add its data later";
+  EXPECT_THAT(sent<protocol::DataSet>(state(1, {"north", "south"}, {3, 5})),
+              ElementsAre(north_and_south({1}), north_and_south({0, 1}), north_and_south({1})));
+
+  EXPECT_THAT(sent<protocol::DataSet>(state(2, {"north"}, {3})), ElementsAre(north_and_south({0})));
+  EXPECT_THAT(refusal(state(2, {"west"}, {3})), HasSubstr("no partition 'west'"));
+  EXPECT_THAT(refusal(state(2, {"north"}, {4})), HasSubstr("4 samples on host, but 3"));
+}
+
+TEST_F(DataSetAgreementTest, OnlyNamedPartitionsOfOneSizeAreCopies) {
+  make_hosts(2, 2);
+  state(0, {"box"}, {5}, false);
+  EXPECT_THAT(refusal(state(1, {"box"}, {5}, false)), HasSubstr("PACELINE_NAME"));
+  state(0, {"box"}, {5});
+  EXPECT_THAT(refusal(state(1, {"box"}, {6})), HasSubstr("6 samples"));
+  EXPECT_THAT(sent<protocol::DataSet>(state(1, {"box"}, {5})), SizeIs(2));
+}
+
+TEST_F(DataSetAgreementTest, ALaterCoordinatorAndAResumeKeepTheSet) {
+  make_hosts(1, 1);
+  state(0, {"north", "south"}, {3, 5});
+  options_.history = {.term = 1, .before = stats()};
+  make("bsp", 1);
+  EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), ElementsAre(north_and_south({1})));
+
+  Checkpoint checkpoint{.inputs = data_set_text(north_and_south({}).partitions)};
+  options_.history = {.resume = std::make_shared<Checkpoint>(checkpoint)};
+  make("bsp", 1);
+  EXPECT_THAT(sent<protocol::DataSet>(state(0, {"south"}, {5})), ElementsAre(north_and_south({1})));
+
+  checkpoint.inputs = R"({"partitions": ["south"], "samples": [5, 0]})";
+  options_.history = {.resume = std::make_shared<Checkpoint>(checkpoint)};
+  make("bsp", 1);
+  EXPECT_THAT(refusal(state(0, {"south"}, {5})), HasSubstr("without paceline.partitioned()"));
+}
+
+TEST_F(DataSetAgreementTest, TheWaitOutlastsTheStartTimeoutAndEndsAtItsOwn) {
+  options_.timeouts.start = std::chrono::seconds(100);
+  options_.timeouts.server = std::chrono::hours(1);
+  make_hosts(1, 2);
+  state(0, {"north"}, {3});
+  std::optional<Stop> stop;
+  while (!stop) {
+    now_ += std::chrono::milliseconds(250);
+    stop = stop_of(step(TimerFired{TimerId::Tick}));
+  }
+  EXPECT_THAT(stop->why, HasSubstr("within 1000"));
+  EXPECT_THAT(stop->why, HasSubstr("1 of 2 hosts"));
+}
+
+}  // namespace paceline::core::ps::coordinator_test

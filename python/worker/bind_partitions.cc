@@ -1,0 +1,74 @@
+// What paceline.partitioned() needs: the run's training set, and its stream of samples.
+
+#include "paceline/core/sample_order.h"
+#include "paceline/protocol/validate.h"
+#include "paceline/runtime/data_set_client.h"
+#include "python/worker/module.h"
+
+namespace paceline::python {
+namespace {
+
+using runtime::DataSetClient;
+using Names = std::vector<std::string>;
+using Sizes = std::vector<std::uint64_t>;
+
+void require_valid(std::string_view problem) {
+  if (problem.empty()) return;
+  raise({.code = Code::InvalidArgument, .what = "the data has " + std::string(problem)});
+}
+
+void bind_client(nb::module_& module) {
+  nb::class_<DataSetClient>(module, "DataSetClient", "See paceline/runtime/data_set_client.h.")
+      .def_static(
+          "start",
+          [](int from_agent, std::uint32_t rank, const nb::bytes& machine, const Names& names,
+             const Sizes& sizes, bool is_named) {
+            const protocol::OwnPartitions own{
+                string_of(machine), {.sizes = sizes, .names = names}, is_named};
+            require_valid(protocol::validate(own.partitions));
+            require_valid(protocol::validate(own));
+            return *joined([&] { return DataSetClient::start(from_agent, {rank}, own); });
+          },
+          "from_agent"_a, "rank"_a, "machine"_a, "names"_a, "sizes"_a, "is_named"_a)
+      .def(
+          "await_end",
+          [](DataSetClient& self) { return self.await_end(std::chrono::milliseconds(100)); },
+          kNoGil, "Waits up to 100 ms, and returns None if the query goes on.")
+      .def(
+          "answer",
+          [](const DataSetClient& self) -> std::optional<std::pair<std::vector<nb::str>, Sizes>> {
+            if (!self.query().answer()) return std::nullopt;
+            const protocol::DataPartitions set = value_of(*self.query().answer());
+            std::vector<nb::str> names;
+            for (const std::string& name : set.names) names.push_back(decoded(name));
+            return std::pair(names, set.sizes);
+          },
+          "Returns the names and sizes of all partitions, or None if the run has ended. Call it "
+          "after `await_end` has returned a reason.");
+}
+
+}  // namespace
+
+void bind_partitions(nb::module_& module) {
+  bind_client(module);
+  nb::class_<core::PartitionedOrder>(module, "PartitionedStream",
+                                     "See PartitionedOrder in paceline/core/sample_order.h.")
+      .def(
+          "__init__",
+          [](core::PartitionedOrder* self, std::uint64_t seed, const Sizes& sizes) {
+            require_valid(sizes.empty() ? "no partition"
+                                        : protocol::validate(protocol::DataPartitions{sizes}));
+            new (self) core::PartitionedOrder(seed, sizes);
+          },
+          "seed"_a, "sizes"_a)
+      .def(
+          "samples",
+          [](const core::PartitionedOrder& self, std::uint64_t begin, std::uint64_t end) {
+            Sizes samples;
+            for (std::uint64_t at = begin; at < end; ++at) samples.push_back(self.sample_at(at));
+            return samples;
+          },
+          "begin"_a, "end"_a, "Returns the indices of the samples at these positions.");
+}
+
+}  // namespace paceline::python
