@@ -2,6 +2,8 @@
 
 `paceline.prepare`
     Makes a PyTorch script a worker of `paceline run`.
+`paceline.partitioned`
+    Lets each host train on its own part of the data.
 `paceline.notebook_launcher`
     Starts such a run from a notebook, with a function instead of a script.
 `paceline.lightning`, `paceline.ray`
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
         is_main,
         log,
         metrics,
+        partitioned,
         prepare,
         rank,
         register_average,
@@ -80,6 +83,7 @@ __all__ = [
     "log",
     "metrics",
     "notebook_launcher",
+    "partitioned",
     "prepare",
     "rank",
     "register_average",

@@ -435,6 +435,11 @@ class PolicyWorker:
     def next(self, until: int) -> tuple[Answer, tuple[int, int]]:
         """Also returns the first position and the size of the newest batch."""
 
+    def partitions(self) -> list[int]:
+        """
+        Returns the partitions whose samples the worker trains in that batch. An empty list stands for all.
+        """
+
     def upcoming(self, max_batches: int) -> list[tuple[int, int]]: ...
 
     def shards(self) -> list[torch.Tensor]:
@@ -479,3 +484,25 @@ class PolicyWorker:
     def fetch_optimizer(self) -> None: ...
 
     def await_optimizer(self, vectors: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')], scalars: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> Answer: ...
+
+class DataSetClient:
+    """See paceline/runtime/data_set_client.h."""
+
+    @staticmethod
+    def start(from_agent: int, rank: int, machine: bytes, names: Sequence[str], sizes: Sequence[int], is_named: bool) -> DataSetClient: ...
+
+    def await_end(self) -> Stop | None:
+        """Waits up to 100 ms, and returns None if the query goes on."""
+
+    def answer(self) -> tuple[list[str], list[int]] | None:
+        """
+        Returns the names and sizes of all partitions, or None if the run has ended. Call it after `await_end` has returned a reason.
+        """
+
+class PartitionedStream:
+    """See PartitionedOrder in paceline/core/sample_order.h."""
+
+    def __init__(self, seed: int, sizes: Sequence[int]) -> None: ...
+
+    def samples(self, begin: int, end: int) -> list[int]:
+        """Returns the indices of the samples at these positions."""

@@ -30,10 +30,12 @@ from paceline._adapters import accelerator, hub, saved_steps, trackers
 from paceline._adapters.loops import LoaderLoop, OwnDataLoop
 from paceline._adapters.trainings import Trainings
 from paceline._adapters.windows import BackwardWindow, BatchWindow, MicroBatchLoop
+from paceline._agreement import data_set
 from paceline._base import advice, environment, saved_files, saved_folders, saving, versions
 from paceline._base.arguments import checked_count
 from paceline._data.generators import offset_seeds
 from paceline._data.order import can_share
+from paceline._data.partitions import PartitionedDataset, checked_partitions
 from paceline._data.prefetcher import is_prefetcher, loader_inside
 from paceline._data.stream import is_reading, is_stream
 from paceline._patches import old_files
@@ -52,6 +54,7 @@ __all__ = [
     "is_main",
     "log",
     "metrics",
+    "partitioned",
     "prepare",
     "rank",
     "register_average",
@@ -88,6 +91,53 @@ _script = _Script()
 
 
 # ---- before the loop ----
+
+
+def partitioned(data: Any) -> Any:
+    """Makes this host's data a part of the run's training set. No sample leaves the host.
+
+    The call waits until the hosts that start the run have stated the sizes of their data. Give the result to the
+    training `DataLoader`, or to a `Trainer`. The run then trains each sample of each host once in an epoch, and the
+    script's batch size is that of all hosts together. The run needs `--sync bsp` or `--code frc:s=S`.
+    docs/how-to/private-data.md is the guide.
+
+    Parameters
+    ----------
+    data
+        A map-style data set, which belongs to this host alone. Or a dict of such data sets, by their names.
+        Partitions with the same name on several hosts are copies, and count once.
+
+    Returns
+    -------
+    Dataset
+        A map-style data set with the length of the whole set, in the order of the partitions' names. It can read only
+        this host's samples. It keeps the attributes `classes`, `class_to_idx`, `column_names` and `features`.
+        Without a run, it is the concatenation of `data`.
+
+    Raises
+    ------
+    InvalidArgument
+        A partition is empty or a stream, or differs in size from its copy. The run has begun without a partition of
+        this name, or its method needs all data on each host.
+
+    Examples
+    --------
+    >>> train_set = partitioned({"north": torch.zeros(30, 4), "south": torch.ones(10, 4)})
+    >>> len(train_set)
+    40
+    """
+    is_private = not isinstance(data, Mapping)
+    own = checked_partitions({environment.machine_name(): data} if is_private else data)
+    if not in_run():
+        return data if is_private else PartitionedDataset(own, {name: len(own[name]) for name in own})
+    session = current()
+    earlier = session.setup.partitioned
+    if earlier is None and (session.has_joined or session.setup.order):
+        raise InvalidArgument("paceline.partitioned() was called too late", "call it before you create the loader")
+    dataset = data_set.agree(session.settings, own, is_private, earlier)
+    if earlier is None:
+        session.configure(partitioned=dataset)
+    return dataset
 
 
 def prepare(
@@ -644,7 +694,7 @@ def steps() -> int:
         return _steps_alone()
     session = current()
     step = session.step
-    if session.settings.code and step and step.window.assignment and not step.has_updated:
+    if session.setup.is_decoded and step and step.window.assignment and not step.has_updated:
         # The worker's first partition has counted the step already. A loss may depend on this number, so all
         # partitions need the same one.
         assignment = step.window.assignment

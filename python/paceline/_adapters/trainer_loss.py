@@ -15,6 +15,7 @@ from transformers import Trainer
 from paceline import _compat_huggingface
 from paceline._adapters.feeder import Work
 from paceline._base import transfers
+from paceline._base.backend import Effect
 from paceline._step import telemetry
 from paceline._step.session import Session
 from paceline._step.watchers.losses import traced
@@ -63,7 +64,9 @@ class Loss:
         for number, (iteration, batch) in enumerate(zip(work.iterations, work.batches)):
             if not iteration.weight:  # A dummy has no share.
                 continue
-            if accumulates and not iteration.whole:  # This worker has the whole micro-batch.
+            if accumulates and self._session.setup.has_groups:
+                self._check_even_labels(batch)
+            if accumulates and not iteration.whole:  # This worker has the whole micro-batch, or cannot read it.
                 continue
             own_tokens = _count_tokens(model, batch)
             if own_tokens is None:
@@ -71,6 +74,16 @@ class Loss:
             # Without accumulation, all parts belong to one micro-batch, so only their ratio matters.
             all_tokens = _count_tokens(model, read(iteration.whole)) if accumulates else 1
             work.shares[number] = own_tokens / (all_tokens or 1)
+
+    def _check_even_labels(self, batch: Mapping[str, torch.Tensor]) -> None:
+        """The rest of the micro-batch is on other hosts, so its part must count by its samples."""
+        labels = batch.get("labels")
+        if isinstance(labels, torch.Tensor) and labels.dim() > 1 and bool(labels.eq(-100).any()):
+            text = (
+                "the model takes a mean over the tokens of each micro-batch, and a host can count only its own. "
+                "Use gradient_accumulation_steps=1, with a larger batch"
+            )
+            self._session.backend.report(Effect.DIFFERENCE, "sliced_loss", text)
 
     def train(
         self,

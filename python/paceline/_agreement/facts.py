@@ -32,6 +32,7 @@ from torch.utils import data
 
 from paceline import _compat
 from paceline._agreement import samples
+from paceline._data.partitions import PartitionedDataset, classes_of
 from paceline._data.stream import Stream
 from paceline._state import instances
 from paceline._state.components import Components
@@ -52,6 +53,7 @@ _PACKAGES = (
     "timm",
 )
 _MAX_FILES, _MAX_FILE_BYTES, _MAX_DATA_SETS = 500, 2**20, 50
+_PARTITION_SAMPLES = 96  # Samples that a host reads from all its partitions, as far as each one gives two.
 _ROUNDING = 1e-6  # A setting may be a float32 on one machine.
 _RATES = {"lr", "initial_lr", "max_lr", "min_lr"}
 _NO_OPTIMIZER_SETTINGS = {"params", "param_names", "fused", "foreach", "capturable", "differentiable"}
@@ -203,10 +205,34 @@ def _data_facts(loader: data.DataLoader[object], epoch: int) -> Iterator[Fact]:
     drops = getattr(loader.batch_sampler, "drop_last", None)
     if isinstance(drops, bool):
         yield Fact("data", "the loader's drop_last", str(drops))
-    if isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
+    if isinstance(loader.dataset, PartitionedDataset):
+        yield from _partition_facts(loader, loader.dataset, f" in epoch {epoch}" if epoch else "")
+    elif isinstance(loader.dataset, Sized) and not isinstance(loader.dataset, data.IterableDataset):
         for name, content in samples.read_some(loader).items():
             # A data set may change with the epoch.
             yield Fact("data", f"{name} in epoch {epoch}" if epoch else name, *content.fields)
+
+
+def _partition_facts(loader: data.DataLoader[object], dataset: PartitionedDataset, when: str) -> Iterator[Fact]:
+    """Each fact names its partition, so the run compares only copies.
+
+    A partition without copies gets a single checksum for a resume, from which nobody can infer a label.
+    """
+    if classes := next(filter(None, map(classes_of, dataset.own.values())), None):
+        yield Fact("data", "the list of classes", samples.shorten(", ".join(classes)))
+    for place, name in enumerate(dataset.sizes):
+        if place not in dataset.own:
+            continue
+        count = max(2, _PARTITION_SAMPLES // len(dataset.own))
+        found = samples.read_some(loader, dataset.indices_of(place), count)
+        parts = {key: content for key, content in found.items() if not key.startswith(samples.AUGMENTED)}
+        label = f"partition '{samples.shorten(name)}'{when}"
+        if dataset.is_private:
+            rounded = [(key, [f"{number:.3g}" for number in part.numbers]) for key, part in sorted(parts.items())]
+            checksum = zlib.crc32(repr(rounded).encode())
+            yield Fact("data", f"the checksum of {len(parts)} values of {label}", "", [checksum])
+        else:
+            yield from (Fact("data", f"{key} of {label}", *content.fields) for key, content in parts.items())
 
 
 # ---- optimizers and schedulers ----

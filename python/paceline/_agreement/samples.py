@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import hashlib
 import multiprocessing
 import numbers
@@ -62,6 +63,8 @@ class Content(NamedTuple):
         return self.value, self.numbers, self.tolerance
 
 
+_Collate = Callable[[list[object]], object]
+_Readings = Iterator[tuple[int, dict[str, Content]]]  # Each read gives the sample's index and its parts.
 _IS_RANDOM = {AUGMENTED: Content("random", [], 0)}
 
 
@@ -76,16 +79,18 @@ def describe(sample: object) -> dict[str, Content]:
     return dict(part for part, _ in zip(_describe("", sample), range(_MAX_PARTS)))
 
 
-def read_some(loader: DataLoader[object]) -> dict[str, Content]:
+def read_some(loader: DataLoader[object], among: range | None = None, count: int = _SAMPLES) -> dict[str, Content]:
     """Describes the parts of some samples, by names such as "sample 7['label']".
 
-    All random generators stay as they are.
+    It reads at most `count` samples. With `among`, it reads only these indices, and numbers them from 0. All random
+    generators stay as they are.
 
     It leaves out parts that change from read to read, and samples that are too slow or cannot be read.
     It has the name AUGMENTED if the samples are random, and UNSEEDED if no known generator decides them.
     """
     reads: dict[int, list[dict[str, Content]]] = {}
-    for index, parts in _read_in_child(loader) if loader.num_workers else _read(loader.dataset):
+    read = functools.partial(_read, loader.dataset, among, count)
+    for index, parts in _read_in_child(read, loader.collate_fn) if loader.num_workers else read(list):
         reads.setdefault(index, []).append(parts)
     repeated = {index: readings for index, readings in reads.items() if len(readings) > 1}
     random = {
@@ -106,15 +111,14 @@ def read_some(loader: DataLoader[object]) -> dict[str, Content]:
     return found | _IS_RANDOM if random else found
 
 
-def _read(dataset: Any, collate: Callable[[list[object]], object] = list) -> Iterator[tuple[int, dict[str, Content]]]:
+def _read(dataset: Any, among: range | None, count: int, collate: _Collate) -> _Readings:
     deadline, generators = time.monotonic() + _SECONDS, Generators.of_dataset(dataset)
     devices = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []
     # The script meets an error of its data set soon enough, and its sampler may use other keys than numbers.
     with contextlib.suppress(Exception), generators.preserved(), torch.random.fork_rng(devices):
-        length = len(dataset)
-        for index in dict.fromkeys(
-            [0, length - 1, *(int(length * (number * 0.618034 % 1)) for number in range(1, _SAMPLES - 1))]
-        ):
+        among = among or range(len(dataset))
+        spread = (int(len(among) * (number * 0.618034 % 1)) for number in range(1, _SAMPLES - 1))
+        for index in dict.fromkeys([0, len(among) - 1, *spread][:count]):
             for number in range(1, _READS + 1):
                 if time.monotonic() > deadline:
                     return
@@ -122,7 +126,7 @@ def _read(dataset: Any, collate: Callable[[list[object]], object] = list) -> Ite
                 if devices:
                     torch.cuda.manual_seed(index)
                 before = generators.digest()
-                sample = dataset[index]
+                sample = dataset[among[index]]
                 parts = describe(sample)
                 if number == _READS:  # A collator may change its samples, or need other batches.
                     with contextlib.suppress(Exception):
@@ -130,7 +134,7 @@ def _read(dataset: Any, collate: Callable[[list[object]], object] = list) -> Ite
                 yield index, parts if generators.digest() == before else parts | _IS_RANDOM
 
 
-def _read_in_child(loader: DataLoader[object]) -> Iterator[tuple[int, dict[str, Content]]]:
+def _read_in_child(read: Callable[[_Collate], _Readings], collate: _Collate) -> _Readings:
     """A data set may open its files at the first read. The loader's processes must not inherit and share these."""
     deadline = time.monotonic() + _SECONDS + 0.5
     receiver, sender = multiprocessing.Pipe(duplex=False)
@@ -143,7 +147,7 @@ def _read_in_child(loader: DataLoader[object]) -> Iterator[tuple[int, dict[str, 
     if child == 0:
         try:
             torch.set_num_threads(1)  # The parent's threads do not exist here.
-            for reading in _read(loader.dataset, loader.collate_fn):
+            for reading in read(collate):
                 sender.send(reading)
         finally:
             os._exit(0)

@@ -66,6 +66,8 @@ class Enrollment:
     profile: dict[str, Any] = dataclasses.field(default_factory=dict)  # Fields of `protocol::Profile`.
     weight_bytes: int = 0  # With `training_bytes`, the fields of `core::OwnMemory`.
     training_bytes: int = 0
+    is_decoded: bool = False  # See `Setup.is_decoded`.
+    data_set: dict[str, list[Any]] | None = None  # For partitioned data, the fields of `protocol::DataPartitions`.
 
 
 class Part(NamedTuple):
@@ -243,6 +245,7 @@ class Assignment:
     # the weight of the final gradient, and waits for the new parameters.
     on_gradient: Callable[[int], None] | None = None
     push: Callable[[float], None] | None = None
+    partitions: Sequence[int] = ()  # If there are any, the worker trains only the samples of these partitions.
 
 
 class Reason(enum.Enum):

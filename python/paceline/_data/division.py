@@ -129,6 +129,18 @@ class Division:
             for one, seed in zip(iterations, seeds)
         ]
 
+    def selection(self, batches: Sequence[Sized], own: Sequence[list[int]], dummy: object) -> list[Iteration]:
+        """Returns the iterations for some samples of each batch. `own` has their indices."""
+        dummy = self.shrink(dummy)
+        iterations = [Iteration(taken or dummy, len(taken) / len(batch)) for taken, batch in zip(own, batches)]
+        if self.keeps_iterations and self.accumulation > 1:
+            return self.as_one_gradient(iterations, len(batches))
+        if not self.pads_window:
+            iterations = [one for one in iterations if one.weight] or iterations[:1]
+        return [
+            dataclasses.replace(one, exchanges=number == len(iterations)) for number, one in enumerate(iterations, 1)
+        ]
+
     def as_one_gradient(self, slices: list[Iteration], batches: int) -> list[Iteration]:
         """Gives each iteration a factor, so that their gradients can be sent as one sum.
 

@@ -98,7 +98,7 @@ class PolicyBackend:
 
     The worker pushes the gradient of each part, and the servers apply it. A fast worker may get several parts of one
     step, and then only the first one moves its schedulers. Under a gradient code, several workers compute a part with
-    the same random numbers.
+    the same random numbers. With partitioned data, a part is what the step has in some partitions.
 
     Raises
     ------
@@ -109,7 +109,7 @@ class PolicyBackend:
     replicates: Literal[False] = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
-        if settings.code:
+        if enrollment.is_decoded:
             _check_repeatable(replica)
         _check_wrappers(replica)
         self._settings = settings
@@ -117,6 +117,9 @@ class PolicyBackend:
         self._replica = replica
         is_divisible = 2 * enrollment.min_part <= enrollment.units <= _MAX_POSITIONS
         self._step_positions = enrollment.units if is_divisible else 1
+        self._has_groups = enrollment.data_set is not None and len(enrollment.data_set["sizes"]) > 1
+        if self._has_groups:  # The partitions divide each step, so the run must never take it for a whole batch.
+            self._step_positions = max(2, min(enrollment.units, _MAX_POSITIONS))
         self._batch = (0, 0)  # First position and count of what the run gives this worker now.
         self._began = time.perf_counter()
         self._resumed = self._began  # Time at which the script last got a part or new weights.
@@ -137,7 +140,7 @@ class PolicyBackend:
         self._worker = self._join(settings)
         process.at_exit(lambda _: self._worker.leave())  # Its thread must end even if `finish` is never called.
         report_difference = functools.partial(self.report, Effect.DIFFERENCE)
-        self._push = Push(self._worker, replica, report_difference, overlaps=not settings.code)
+        self._push = Push(self._worker, replica, report_difference, overlaps=not enrollment.is_decoded)
         self._push.take_over_clipping()
         self._guard = WeightGuard(replica.model, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
@@ -219,7 +222,7 @@ class PolicyBackend:
         return (progress.run_start + step - progress.epoch_start) // self._enrollment.epoch_steps
 
     def upcoming(self, after: Assignment) -> Iterator[Assignment]:
-        if self._settings.code:  # The lease also has the partitions of other workers.
+        if self._enrollment.is_decoded:  # The lease also has the partitions of other workers.
             return
         last, max_batches = after.parts[0], self._enrollment.reads_ahead + 2
         # BSP leases one step at a time, in the order of the ranks.
@@ -276,7 +279,8 @@ class PolicyBackend:
             "epoch_positions": self._step_positions
             * (self._enrollment.epoch_steps or _ENDLESS_EPOCH // self._step_positions),
             "last_step": self._limit(),  # All workers meet there, even if the schedule turns out to count epochs.
-            "reads_ahead": 0 if settings.code else self._enrollment.reads_ahead,
+            "data_set": self._enrollment.data_set,
+            "reads_ahead": 0 if settings.code or self._has_groups else self._enrollment.reads_ahead,
             "start": {
                 "step": progress.run_start,
                 "epoch": progress.epoch,
@@ -350,7 +354,15 @@ class PolicyBackend:
         """The schedulers have counted the steps before `next_step` already."""
         is_extra = part.step < next_step
         push = functools.partial(self._send, is_extra)
-        return Assignment(max(next_step, part.step), "pushed", [part], is_extra, on_gradient=self._add, push=push)
+        return Assignment(
+            max(next_step, part.step),
+            "pushed",
+            [part],
+            is_extra,
+            on_gradient=self._add,
+            push=push,
+            partitions=self._worker.partitions() if self._has_groups else (),
+        )
 
     def _add(self, index: int) -> None:
         began = time.perf_counter()
@@ -384,7 +396,7 @@ class PolicyBackend:
 
     def _push_gradient(self, unscaling: float, weight: float, seconds: float) -> None:
         correction = 1.0
-        if self._settings.code:  # A code weights a part by its positions, but a short batch has other shares.
+        if self._enrollment.is_decoded:  # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9)
         options = cast("list[GroupOptions]", self._replica.step_groups)
         groups = self._servers.with_skipped(options, lambda parameter: parameter.grad is None)

@@ -27,6 +27,7 @@ from paceline._base.backend import (
 from paceline._data.division import Division, Iteration
 from paceline._data.generators import mix_seed, offset_seeds
 from paceline._data.order import Order
+from paceline._data.partitions import PartitionedOrder
 from paceline._data.stream import Stream
 from paceline._state.replica import Progress, Replica
 from paceline._step.audit_windows import AuditWindows
@@ -335,8 +336,10 @@ class Cursor:
         return count is not None
 
     def _iterations(self, assignment: Assignment) -> list[Iteration]:
-        if self.setup.settings.code:  # Each window is one partition.
+        if self.setup.is_decoded:  # Each window is one partition of the code.
             return self._partition_iterations(assignment.parts[0])
+        if assignment.partitions:
+            return self.cut(self._group_iterations(assignment))
         division = self._division()
         if self.setup.order:
             iterations = division.iterations(assignment, self.batches_of, self.setup.dummy_batch(self.progress.epoch))
@@ -350,6 +353,13 @@ class Cursor:
         setup, seed = self.setup, mix_seed(self.setup.settings.seed, *part)
         assert setup.order, "a gradient code needs a shared loader"
         return self._division().partition(part, seed, self.batches_of, setup.order.any_batch(self.progress.epoch))
+
+    def _group_iterations(self, assignment: Assignment) -> list[Iteration]:
+        order = self.setup.order
+        assert isinstance(order, PartitionedOrder)
+        batches = self.batches_of(assignment.parts[0].step)
+        own = [order.select(batch, assignment.partitions) for batch in batches]
+        return self._division().selection(batches, own, order.any_batch(self.progress.epoch))
 
     def _division(self) -> Division:
         """Returns the division of real steps.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 
+from paceline import _compat
 from paceline._agreement import facts, frozen, origin
 from paceline._agreement.samples import AUGMENTED
 from paceline._base import advice, environment, versions
@@ -55,6 +56,28 @@ def _to_state(found: list[facts.Fact], setup: Setup) -> list[facts.Fact]:
     ]
 
 
+def _check_partitioned(setup: Setup) -> None:
+    if setup.partitioned is None:
+        return
+    if setup.order is None:
+        fix = advice.choose("give its DataLoader to paceline.prepare()", "train on one plain DataLoader of that set")
+        raise InvalidArgument("the run does not have the loader of the partitioned data set", fix)
+    if setup.has_groups and setup.keeps_batches_whole:
+        raise InvalidArgument(
+            "a batch of partitioned data has samples of several hosts, so it cannot stay whole",
+            "leave out --split-batches off and split_batches=False",
+        )
+
+
+def _warn_of_batch_norm(setup: Setup, backend: Backend, replica: Replica) -> None:
+    if setup.has_groups and setup.settings.is_main_now and replica.model.layers_of(_compat.BatchNorm):
+        text = (
+            "batch norm takes its statistics from the samples of one host, which may be a single one. If the hosts' "
+            "data differ, the model may end far worse. Use GroupNorm or LayerNorm, or keep these layers in eval mode"
+        )
+        backend.report(Effect.NOTE, "batch_norm", text)
+
+
 def _explain_resume(setup: Setup) -> None:
     """Says what `--resume` cannot restore in a loop that may keep counters."""
     is_undeclared = setup.has_own_loop and setup.depends_on_iteration_count
@@ -92,6 +115,7 @@ class Membership:
 
     def describe(self, setup: Setup, components: Components, epoch: int) -> Setup:
         """Looks at the script as it would train alone. Returns the setup with the findings."""
+        _check_partitioned(setup)
         own = origin.describe(components)
         found = facts.collect(components, setup.loader, epoch, setup.optimizer_settings)
         is_fresh = facts.is_fresh(components)
@@ -129,6 +153,7 @@ class Membership:
             backend.report(Effect.NOTE, "newer_torch", note)
         samples = setup.division.batch_size * setup.division.accumulation
         torchrun.report_batch(backend, samples)
+        _warn_of_batch_norm(setup, backend, replica)
         gpu_notes.report(backend, setup.settings, samples)
         if setup.order and not backend.replicates:
             setup.order.run_seed = setup.settings.seed

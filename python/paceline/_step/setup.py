@@ -17,6 +17,7 @@ from paceline._base.backend import ENDLESS, Auditing, Enrollment, Phase
 from paceline._base.environment import Settings
 from paceline._data.division import Division
 from paceline._data.order import Order, OwnDataOrder
+from paceline._data.partitions import PartitionedDataset, PartitionedOrder, check_loader
 from paceline._data.prefetcher import Prefetcher
 from paceline._data.reader import Reader
 from paceline._data.stream import Stream, is_stream
@@ -65,6 +66,7 @@ class Setup:
     hook_owner: object = None  # The Trainer or the LightningModule, whose methods a script may override.
     depends_on_iteration_count: bool = True  # Whether the script's own loop may count its iterations.
     own_epoch_steps: int = 0  # Steps in an epoch of a script without a loader, or 0 if it does not say.
+    partitioned: PartitionedDataset | None = None  # Result of `paceline.partitioned`.
     loader: DataLoader[object] | None = None
     prefetcher: Prefetcher | None = None
     order: Order | Stream | None = None
@@ -88,6 +90,16 @@ class Setup:
     def keeps_batches_whole(self) -> bool:
         """Whether the user forbids the workers to divide a batch among them."""
         return self.settings.split_batches == "off" if self.split_batches is None else not self.split_batches
+
+    @property
+    def has_groups(self) -> bool:
+        """Whether each worker trains the samples that a step has in the partitions of its group."""
+        return self.partitioned is not None and len(self.partitioned.sizes) > 1
+
+    @property
+    def is_decoded(self) -> bool:
+        """Whether the servers decode a gradient code, so that several workers must compute a part alike."""
+        return bool(self.settings.code) and not self.has_groups
 
     @property
     def has_one_exchange(self) -> bool:
@@ -153,10 +165,12 @@ class Setup:
         if loader.num_workers:
             # Audits start processes of their own. Under forkserver, each one would spend seconds on importing PyTorch.
             _compat.preload_in_fork_server("torch")
-        if is_stream(loader):
+        if is_stream(loader) and self.partitioned is None:
             stream = Stream(loader, accumulation, limit)
             setup = dataclasses.replace(self, loader=loader, order=stream, reader=stream)
             return setup._with_batching(Batching(stream.batch_size, accumulation, limit or ENDLESS), keeps_iterations)
+        if self.partitioned is not None:
+            check_loader(loader)
         size = _batch_size_of(loader)
         length = min(len(loader), limit or len(loader))
         setup = self._with_batching(Batching(size, accumulation, length), keeps_iterations)
@@ -164,9 +178,14 @@ class Setup:
             limit = setup.run_batching.length
         if not self.has_own_loop:  # A framework ends an epoch at the loader's length.
             limit = limit or len(loader)
-        order = (OwnDataOrder if self._has_own_data else Order)(loader, limit)
-        reader = Reader(loader, is_seeded=bool(self.settings.code), prefetcher=self.prefetcher)
+        order = self._order_of(loader, limit)
+        reader = Reader(loader, is_seeded=self.is_decoded, prefetcher=self.prefetcher)
         return dataclasses.replace(setup, loader=loader, order=order, reader=reader)
+
+    def _order_of(self, loader: DataLoader[object], limit: int | None) -> Order:
+        if self.partitioned is not None:
+            return PartitionedOrder(loader, limit, self.settings.seed)
+        return (OwnDataOrder if self._has_own_data else Order)(loader, limit)
 
     def with_max_steps(self) -> Setup:
         """A framework keeps its own limit if that is lower, and computes its schedule from its own limit."""
@@ -197,7 +216,7 @@ class Setup:
             return False
         if self.order is None or self.division.batch_size <= 0:  # Only a shared loader can read a part of a batch.
             return False
-        return not (self.settings.code or self.shares_whole_batches)
+        return not (self.is_decoded or self.shares_whole_batches)
 
     def compare_with_first_script(self) -> str:
         """Returns the warning of `origin.compare`. Raises InvalidArgument if the two scripts cannot train together.
@@ -249,6 +268,8 @@ class Setup:
             weight_bytes=sum(parameter.nbytes for parameter in replica.model.parameters if parameter.is_cpu),
             training_bytes=training_bytes(replica.model, replica.optimizers),
             reads_ahead=reads_ahead,
+            is_decoded=self.is_decoded,
+            data_set=None if self.partitioned is None else self.partitioned.description(),
         )
 
     def _auditing(self, replica: Replica, fact_names: Sequence[str]) -> Auditing:

@@ -287,9 +287,9 @@ class Step:
         a count of tokens.
         """
         setup, division = self._setup, self._setup.division
-        if not setup.settings.code and not (division.keeps_iterations and division.accumulation > 1):
+        if not setup.is_decoded and not (division.keeps_iterations and division.accumulation > 1):
             return self._gradients.weight
-        if self._is_weighed and setup.checked_batch and not setup.settings.code:
+        if self._is_weighed and setup.checked_batch and not setup.is_decoded:
             text = (
                 "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
             )

@@ -212,7 +212,7 @@ class LossWeigher(Watcher):
     def _weigh(self, terms: list[_Mean]) -> bool:
         """Returns False if the iteration still counts by its samples."""
         step, one, division = self._step, self._iteration, self._setup.division
-        if any(term.is_compiled for term in terms) or self._setup.settings.code:
+        if any(term.is_compiled for term in terms) or self._setup.is_decoded:
             return False
         if division.accumulation > 1:  # Each batch has its own mean, and so needs its own exchange.
             is_needed = step.window.rule.exchanges_each_batch or any(term.has_class_weights for term in terms)
