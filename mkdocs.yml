@@ -59,6 +59,7 @@ nav:
   - Train with PyTorch:
       - tutorial/fine-tune.md
       - how-to/pytorch.md
+      - how-to/private-data.md
       - how-to/examples.md
       - Applications: how-to/applications.md
       - how-to/two-gpus.md
