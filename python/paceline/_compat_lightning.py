@@ -89,6 +89,15 @@ class LightningLoop:
         """Whether Lightning has reached `max_steps`, or follows `should_stop`."""
         return bool(self._loop.done)
 
+    def ignore_stops_while(self, is_ignored: Callable[[], bool]) -> None:
+        """Callbacks such as `EarlyStopping` set `should_stop` in any hook, so this replaces the attribute itself."""
+
+        def set_stop(trainer: object, value: bool) -> None:
+            vars(trainer)["should_stop"] = value and not is_ignored()
+
+        attribute = property(lambda trainer: vars(trainer)["should_stop"], set_stop)
+        _patches.LIGHTNING.override(self._fit.trainer, "should_stop", attribute)
+
     def set_epoch(self, epoch: int) -> None:
         """Sets the number of complete epochs."""
         self._set(self._fit.epoch_progress, epoch, epoch)

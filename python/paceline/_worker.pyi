@@ -468,6 +468,11 @@ class PolicyWorker:
     def report_unchecked(self, kind: str, text: str) -> None:
         """The finding is sent at once."""
 
+    def share_rates(self, step: int, rates: Sequence[float]) -> None: ...
+
+    def await_rates(self, step: int) -> tuple[Answer, int, list[float]]:
+        """Also returns the step of the main script's last rates, and the rates."""
+
     def start(self) -> str:
         """
         Returns the `start` in the description of the run's first script, once `next` has given a batch.

@@ -287,6 +287,8 @@ class _Fit:
             self.feeder.pass_epochs = self.callbacks.pass_epochs
             session.configure(starts_epochs_after_wait=True)
         session.share_framework(self.callbacks)
+        if session.setup.has_groups:
+            self._loop.ignore_stops_while(lambda: session.setup.must_go_on and not session.cursor.is_done)
         for config in trainer.lr_scheduler_configs if self._is_automatic else ():
             self.feeder.expect(config.scheduler, config.interval if config.frequency == 1 else "other")
 

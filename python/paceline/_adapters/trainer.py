@@ -333,7 +333,7 @@ class _Training:
             control.should_epoch_stop = False
         if self._feeder.is_shared or control.should_training_stop:
             session.leave_epoch()
-        is_last = cursor.is_done or (self._feeder.is_shared and cursor.epoch + 1 >= state.num_train_epochs)
+        is_last = self._is_after_last_epoch()
         trainer.control = self._show_step(control)
         trainer.control.should_training_stop |= is_last
         # The callbacks may have asked to log, evaluate or save after the epoch's last step.
@@ -341,6 +341,11 @@ class _Training:
         control = original(args, state, trainer.control)
         control.should_training_stop |= is_last
         return control
+
+    def _is_after_last_epoch(self) -> bool:
+        cursor = self._session.cursor
+        is_last_epoch = self._feeder.is_shared and cursor.epoch + 1 >= self._trainer.state.num_train_epochs
+        return cursor.is_done or (is_last_epoch and not self._is_in_epoch)
 
     def _call_event(
         self,
@@ -416,6 +421,8 @@ class _Training:
                 ):
                     trainer.control.should_evaluate = True
                     serve()
+        if self._session.setup.must_go_on and not self._is_after_last_epoch():
+            trainer.control.should_training_stop = False
 
     def _await_metrics(self) -> bool:
         """Gives the callbacks the main worker's evaluation of this step.

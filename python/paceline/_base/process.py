@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from paceline import _patches
 
@@ -104,6 +104,15 @@ def ending(is_main: bool, stop: Stop) -> BaseException:
     if run_code == _TERMINATED and is_main:
         return Preempted(_TERMINATED) if _signals and _signals.forward_sigterm() else SystemExit(_TERMINATED)
     return _Interrupted(_INTERRUPTED) if run_code == _INTERRUPTED and is_main else SystemExit(code)
+
+
+def exit_as_failed(why: str) -> NoReturn:
+    """Ends the process, so that the agent starts it again. An exit handler cannot change the exit code otherwise."""
+    logger.warning("paceline: %s", why)
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(Exception):  # The script may have closed or replaced it.
+            stream.flush()
+    os._exit(1)
 
 
 def at_exit(finish: Callable[[BaseException | None], None]) -> None:

@@ -25,6 +25,7 @@ from paceline._base import advice, process, saving, transfers
 from paceline._base.backend import ENDLESS, Assignment, Effect, Enrollment, Part, Pause, Reason
 from paceline._base.environment import Settings
 from paceline._data.order import Order
+from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
 from paceline._engines.server_optimizer import GroupOptions, ServerOptimizer
@@ -145,6 +146,7 @@ class PolicyBackend:
         self._guard = WeightGuard(replica.model, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
+        self._main = MainScript(self._worker, settings, replica, report_difference) if self._has_groups else None
         if text := self._servers.substitution:
             report_difference("optimizer", text)
 
@@ -190,6 +192,8 @@ class PolicyBackend:
         if part.step >= progress.step - progress.run_start:
             self._replica.skip_to(progress.run_start + part.step)
             self._note_hyperparameters()
+            if self._main:
+                self._main.announce(part.step)
         self._push.begin()
         self._push_seconds = 0.0
         return self._assignment(part, progress.step - progress.run_start)
@@ -260,12 +264,22 @@ class PolicyBackend:
         self._worker.drain()
 
     def finish(self, is_sound: bool, has_failed: bool) -> None:
+        ends_early = False
         try:
             if not self._is_over:
+                ends_early = not has_failed and self._is_still_needed()
                 self._state.end(has_failed, self._enrollment.epoch_steps)
-                self._ask(lambda: self._worker.finish(has_failed))
+                self._ask(lambda: self._worker.finish(has_failed or ends_early))
         finally:
             self._worker.leave()
+        if ends_early:
+            process.exit_as_failed(ENDED_EARLY)
+
+    def _is_still_needed(self) -> bool:
+        if self._main is None or self._settings.is_main_now:
+            return False
+        progress = self._replica.progress
+        return self._main.goes_on(progress.step - progress.run_start)
 
     def abandon(self) -> None:
         self._worker.leave()
@@ -381,6 +395,8 @@ class PolicyBackend:
         self._is_pushed = True
         keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
         if not keeps_step_options:
+            if self._main:
+                self._main.follow_rates(self._part(*self._batch).step)
             self._note_hyperparameters()
         unscaling = self._servers.unscaling()
         if unscaling is None:
@@ -452,6 +468,8 @@ class PolicyBackend:
             match answer := question():
                 case Answer.WAIT:
                     self._state.give_if_wanted()
+                    if self._main:
+                        self._main.repeat()
                     saving.show_wait()
                 case Answer.STATE:
                     self._state.is_wanted = True

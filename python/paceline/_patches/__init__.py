@@ -240,6 +240,6 @@ LIGHTNING = Patch(
     "Lightning's Trainer and its loops",
     "__init__ rank run on_advance_start _should_accumulate _num_ready_batches_reached _should_check_val_fx "
     "_make_zero_grad_fn "
-    "resume_start callbacks log on_train_batch_end",
+    "resume_start callbacks log on_train_batch_end should_stop",
     "A strategy cannot choose the batches, or say when a step ends.",
 )

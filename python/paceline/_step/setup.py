@@ -97,6 +97,11 @@ class Setup:
         return self.partitioned is not None and len(self.partitioned.sizes) > 1
 
     @property
+    def must_go_on(self) -> bool:
+        """Whether the script must not stop by its own validation, because the main worker needs its partitions."""
+        return self.has_groups and not self.settings.is_main_now
+
+    @property
     def is_decoded(self) -> bool:
         """Whether the servers decode a gradient code, so that several workers must compute a part alike."""
         return bool(self.settings.code) and not self.has_groups
