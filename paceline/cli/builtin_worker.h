@@ -11,7 +11,8 @@
 
 namespace paceline::cli {
 
-// A model's source that first lets the training set open the batch's partitions.
+// A model's source that first lets the training set open the batch's partitions. A gradient counts
+// only if their files have not changed meanwhile.
 class SourceOnPartitions final : public core::GradientSource {
  public:
   SourceOnPartitions(std::unique_ptr<core::GradientSource> model, train::TrainingSet data)
@@ -23,12 +24,31 @@ class SourceOnPartitions final : public core::GradientSource {
     model_->initial_parameters(parameters);
   }
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
-    return data_.open_samples(task.samples).and_then([&] { return model_->gradient(task); });
+    if (auto ok = data_.open_samples(task.samples); !ok) return fail(ok.error());
+    const Result<core::GradientResult> result = model_->gradient(task);
+    return data_.examples.check_unchanged().and_then([&] { return result; });
   }
 
  private:
   std::unique_ptr<core::GradientSource> model_;
   train::TrainingSet data_;
+};
+
+// An evaluation that counts only if the files of the test set have not changed.
+class CheckedEvaluation final : public core::Evaluation {
+ public:
+  CheckedEvaluation(std::unique_ptr<core::Evaluation> model, train::Examples data)
+      : model_(std::move(model)), data_(std::move(data)) {}
+
+  std::uint64_t parameter_count() const override { return model_->parameter_count(); }
+  Result<core::EvaluationResult> evaluate(std::span<const float> parameters) override {
+    const Result<core::EvaluationResult> result = model_->evaluate(parameters);
+    return data_.check_unchanged().and_then([&] { return result; });
+  }
+
+ private:
+  std::unique_ptr<core::Evaluation> model_;
+  train::Examples data_;
 };
 
 // The main function of both workers for the built-in models. The functions have the signatures of
@@ -49,10 +69,13 @@ int run_builtin_worker(int argc, char** argv, MakeSource make_source,
         .inputs = data->inputs,
         .partitions = set->partitions};
   };
-  const auto evaluator = [&](const store::RunSpec& config) {
-    return train::open_test_set(config.data).and_then([&](const auto& examples) {
-      return make_evaluation(config.model.name, examples);
-    });
+  const auto evaluator =
+      [&](const store::RunSpec& config) -> Result<std::unique_ptr<core::Evaluation>> {
+    const auto examples = train::open_test_set(config.data);
+    if (!examples) return fail(examples.error());
+    auto model = make_evaluation(config.model.name, *examples);
+    if (!model) return fail(model.error());
+    return std::make_unique<CheckedEvaluation>(std::move(*model), *examples);
   };
   return runtime::run_worker_program(argc, argv, {worker, evaluator});
 }

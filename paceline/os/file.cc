@@ -19,6 +19,16 @@ namespace paceline::os {
 
 namespace fs = std::filesystem;
 
+namespace {
+
+// A program can restore the time of the last write, but not that of the last change.
+std::string stamp_text(const struct stat& status) {
+  return cat(status.st_ino, ":", status.st_size, ":", status.st_mtim.tv_sec, ".",
+             status.st_mtim.tv_nsec, ":", status.st_ctim.tv_sec, ".", status.st_ctim.tv_nsec);
+}
+
+}  // namespace
+
 Fd open_to_read(const fs::path& path) { return Fd(open(path.c_str(), O_RDONLY | O_CLOEXEC)); }
 
 Fd open_to_append(const fs::path& path, Append how) {
@@ -78,9 +88,9 @@ bool reopen(const Fd& fd, const fs::path& path) {
   return dup3(open_to_read(path).get(), fd.get(), O_CLOEXEC) >= 0;
 }
 
-Result<Payload> map_file(const std::string& path) {
+Result<Payload> map_file(const std::string& path, Fd* opened) {
   if (auto ok = check_no_special_file(path); !ok) return fail(ok.error());
-  const Fd file = open_to_read(path);
+  Fd file = open_to_read(path);
   struct stat status {};
   const bool is_known = file.is_open() && fstat(file.get(), &status) == 0;
   if (!is_known && errno != ENOENT && errno != ENOTDIR) {
@@ -92,16 +102,20 @@ Result<Payload> map_file(const std::string& path) {
   }
   const auto size = static_cast<std::size_t>(status.st_size);
   if (size == 0) return fail(Code::Corruption, "this file is empty", {}, path);
-  if (Payload bytes = map_for_reading(file.get(), size)) return bytes;
-  return fail(Code::Refused, std::strerror(errno), {}, path);
+  Payload bytes = map_for_reading(file.get(), size);
+  if (!bytes) return fail(Code::Refused, std::strerror(errno), {}, path);
+  if (opened != nullptr) *opened = std::move(file);
+  return bytes;
 }
 
-// A program can restore the time of the last write, but not that of the last change.
 std::string stamp_of(const fs::path& path) {
   struct stat status {};
-  if (stat(path.c_str(), &status) != 0) return {};
-  return cat(status.st_ino, ":", status.st_size, ":", status.st_mtim.tv_sec, ".",
-             status.st_mtim.tv_nsec, ":", status.st_ctim.tv_sec, ".", status.st_ctim.tv_nsec);
+  return stat(path.c_str(), &status) == 0 ? stamp_text(status) : "";
+}
+
+std::string stamp_of(const Fd& file) {
+  struct stat status {};
+  return fstat(file.get(), &status) == 0 ? stamp_text(status) : "";
 }
 
 bool can_execute(const fs::path& path) { return access(path.c_str(), X_OK) == 0; }

@@ -42,11 +42,13 @@ std::filesystem::path link_to(const Fd& file);
 bool reopen(const Fd& fd, const std::filesystem::path& path);
 
 // Maps a whole file for reading. Returns NotFound, Corruption if it is empty, or Refused.
-Result<Payload> map_file(const std::string& path);
+// `opened` gets the open file.
+Result<Payload> map_file(const std::string& path, Fd* opened = nullptr);
 
 // Returns a text that changes if the file is written, replaced or copied. It is empty after an
 // error.
 std::string stamp_of(const std::filesystem::path& path);
+std::string stamp_of(const Fd& file);
 
 bool can_execute(const std::filesystem::path& path);
 

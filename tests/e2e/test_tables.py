@@ -175,6 +175,32 @@ def test_machines_with_their_own_partitions_train_as_one_machine_and_wrong_folde
     pd.testing.assert_frame_equal(predictions("t.csv", "--probabilities"), alone, atol=1e-4)
 
 
+def test_a_resume_on_partitions_waits_for_its_machines():
+    messy_table().to_csv("t.csv", index=False)
+    paceline("partition", "t.csv", "--target", "size", "--partitions", "2", "--out", "all")
+    train = ["train", "--data", "all", "-np", "1"]
+    paceline(*train, "--epochs", "1", "--set=train.patience=0")
+    resume = ["--resume", "latest", "--epochs", "2", "--open=127.0.0.1:0", "--min-machines", "2"]
+    assert "for 1 more machine" in paceline(*train, *resume, "--set=cluster.join_timeout=1", code=4).stderr
+
+
+def test_a_prepared_file_that_is_overwritten_ends_its_worker_and_costs_no_samples():
+    messy_table().to_csv("t.csv", index=False)
+    for seed in "12":
+        paceline("partition", "t.csv", "--target", "size", "--partitions", "1", "--seed", seed, "--out", seed)
+    words = ["train", "--data", "1", "-np", "1", "--epochs", "1000000", "--set=train.patience=0"]
+    run = subprocess.Popen([PACELINE, *words, "--set=cluster.restarts=0"], stderr=subprocess.PIPE, text=True)
+    try:
+        status = [PACELINE, "status", "--json"]
+        wait_for("a step", lambda: re.search(rb'"step": *[1-9]', subprocess.run(status, capture_output=True).stdout))
+        shutil.copyfile("2/partition-0-inputs.npy", "1/partition-0-inputs.npy")
+        errors = run.communicate(timeout=DEADLINE)[1]
+    finally:
+        run.kill()
+    assert "partition-0-inputs.npy: the file has changed" in errors and "last.safetensors" in errors
+    assert json.loads(paceline("status", "--json").stdout)["ledger"]["lost"] == 0
+
+
 def test_the_training_loss_does_not_depend_on_the_groups():
     """The small file has the rare class, and so a far higher loss."""
     table = pd.DataFrame(FEATURES, columns=["a", "b"]).assign(kind=["common"] * 170 + ["rare"] * 30)

@@ -60,7 +60,9 @@ class PlainEncoder : public GradientEncoder {
     const Result<double> norm =
         result.and_then([&](const BatchResult&) { return checked_norm(computed.parts); });
     if (!norm) {
-      computed.problem = to_string(norm.error());
+      // Damaged data is a fault of this worker. The run must not skip the samples for it.
+      const bool is_fatal = norm.error().code == Code::Corruption;
+      (is_fatal ? computed.error : computed.problem) = to_string(norm.error());
       for (PushPart& part : computed.parts) part = {};
       return computed;
     }

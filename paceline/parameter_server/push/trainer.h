@@ -89,7 +89,7 @@ class Trainer {
   virtual void offer_exact(const std::vector<Payload>& /*shards*/) {}
 
   // Writes the gradient of the batch's mean loss at `parameters`. A gradient that is not finite is
-  // an error.
+  // an error. Code::Corruption says that the worker's data is damaged, and ends the worker.
   virtual Result<BatchResult> compute_gradient(const BatchRequest& batch, ConstShards parameters,
                                                Shards gradient) = 0;
 };

@@ -97,6 +97,9 @@ struct Examples {
   std::uint64_t size = 0;
   // Writes a sample's inputs. Returns its class, or the target of a regression.
   std::function<float(std::uint64_t sample, float* inputs)> read = {};
+  // Fails if a file has changed, so that read() may have given other data. Call it before you use
+  // what you have computed from the samples, and while no other thread reads.
+  std::function<Status()> check_unchanged = [] { return Status{}; };
 
   bool is_regression() const { return outputs == 1; }
 };

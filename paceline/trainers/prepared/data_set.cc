@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <set>
 #include <utility>
 
 #include "paceline/base/text.h"
@@ -27,8 +28,6 @@ class MappedPartitions {
       return fail(Code::NotFound, cat("the run asks for ", part.name, ", which is not here"),
                   "copy its files here, and join again", data_.folder.string());
     }
-    // The command has verified a single partition already.
-    if (auto ok = mapped_.size() > 1 ? verify_part(data_.folder, part) : Status{}; !ok) return ok;
     return map_part(data_.folder, part, data_.manifest.schema).map([&](Examples examples) {
       mapped_[index] = std::move(examples);
     });
@@ -41,7 +40,16 @@ class MappedPartitions {
                     cat("the run asks for sample ", sample, " of only ", starts_.back()),
                     "use the run's data", data_.folder.string());
       }
-      if (auto ok = open(partition_of(sample)); !ok) return ok;
+      const std::size_t index = partition_of(sample);
+      if (auto ok = open(index); !ok) return ok;
+      unchecked_.insert(index);
+    }
+    return {};
+  }
+
+  Status check_unchanged() {
+    for (const std::size_t index : std::exchange(unchecked_, {})) {
+      if (auto ok = mapped_[index].check_unchanged(); !ok) return ok;
     }
     return {};
   }
@@ -60,6 +68,7 @@ class MappedPartitions {
   PreparedData data_;
   std::vector<std::uint64_t> starts_{0};  // [partitions + 1] Index of the first sample.
   std::vector<Examples> mapped_;          // [partitions] Empty before the first use.
+  std::set<std::size_t> unchecked_;       // Partitions in use since the last check_unchanged().
 };
 
 }  // namespace
@@ -108,11 +117,13 @@ Result<TrainingSet> open_training_set(const store::RunSpec& spec) {
     }
   }
   const Manifest& manifest = data->manifest;
-  TrainingSet set{.examples = {.shape = manifest.schema.input_shape(),
-                               .outputs = manifest.schema.outputs(),
-                               .size = manifest.training_set().rows,
-                               .read = std::bind_front(&MappedPartitions::read, mapped)},
-                  .open_samples = std::bind_front(&MappedPartitions::open_samples, mapped)};
+  TrainingSet set{
+      .examples = {.shape = manifest.schema.input_shape(),
+                   .outputs = manifest.schema.outputs(),
+                   .size = manifest.training_set().rows,
+                   .read = std::bind_front(&MappedPartitions::read, mapped),
+                   .check_unchanged = std::bind_front(&MappedPartitions::check_unchanged, mapped)},
+      .open_samples = std::bind_front(&MappedPartitions::open_samples, mapped)};
   if (manifest.partitions.size() > 1) set.partitions = {manifest.partition_sizes(), data->held};
   return set;
 }

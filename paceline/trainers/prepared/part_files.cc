@@ -4,6 +4,7 @@
 #include <cerrno>
 #include <cmath>
 #include <cstring>
+#include <memory>
 #include <tuple>
 #include <utility>
 
@@ -11,6 +12,7 @@
 #include "paceline/base/text.h"
 #include "paceline/os/file.h"
 #include "paceline/os/untrusted_path.h"
+#include "paceline/os/watched_file.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/trainers/tabular/npy.h"
 
@@ -69,14 +71,12 @@ struct FileScan {
 
 // A checksum does not vouch for the values, because anybody can write a manifest. The header is
 // text, whose bytes are all finite floats.
-Result<FileScan> scan_file(const fs::path& file) {
-  const auto bytes = os::map_file(file.string());
-  if (!bytes) return fail(bytes.error());
-  const auto array = NpyArray::parse(*bytes, file.string());
+FileScan scan_file(const Payload& bytes) {
+  const auto array = NpyArray::parse(bytes, "");
   const bool has_floats = array && array->dtype() == kNpyFloat32;
   Sha256 hash;
   bool is_invalid = false;
-  read_in_slices(*bytes, [&](std::span<const std::byte> slice) {
+  read_in_slices(bytes, [&](std::span<const std::byte> slice) {
     hash.update(slice);
     is_invalid = is_invalid || (has_floats && has_invalid_float(slice, array->shape().size() == 2));
   });
@@ -94,22 +94,61 @@ std::string read_record(const fs::path& file) {
   return os::read_at_most(record_of(file), kMaxRecordBytes).value_or("");
 }
 
-Result<std::string> hash_and_record(const fs::path& file) {
-  const std::string stamp = os::stamp_of(file);
-  const auto scan = scan_file(file);
-  if (!scan) return fail(scan.error());
+tl::unexpected<Error> changed_file(const fs::path& file) {
+  return fail(Code::Corruption, "the file has changed while the run was reading it",
+              "restore the file, and then join or resume the run", file.string());
+}
+
+// `mapped` is the open `file`.
+Result<std::string> hash_and_record(const fs::path& file, const os::WatchedFile& mapped) {
+  const std::string stamp = mapped.stamp();
+  const FileScan scan = scan_file(mapped.bytes());
+  if (stamp.empty() || mapped.stamp() != stamp) return changed_file(file);
   // If the folder is read-only, or has a link in place of the record, each start checks the file.
   (void)store::write_file(record_of(file),
-                          cat(scan->has_invalid_value ? "invalid" : scan->sha256, " ", stamp));
-  if (!scan->has_invalid_value) return scan->sha256;
+                          cat(scan.has_invalid_value ? "invalid" : scan.sha256, " ", stamp));
+  if (!scan.has_invalid_value) return scan.sha256;
   return damaged_file(file, "the file is damaged: a value is not finite");
 }
 
+Result<std::string> hash_and_record(const fs::path& file) {
+  return os::WatchedFile::open(file.string()).and_then([&](const auto& mapped) {
+    return hash_and_record(file, *mapped);
+  });
+}
+
+// A mapped file that has had its checksum while it had `stamp`.
+struct VerifiedFile {
+  fs::path path;
+  std::string sha256;
+  std::unique_ptr<os::WatchedFile> mapped;
+  std::string stamp;
+
+  // Commands such as chmod, mv and rm change the stamp, but leave the mapped bytes as they are.
+  Status check_unchanged() {
+    const std::string now = mapped->stamp();
+    if (now == stamp) return {};
+    if (now.empty() || scan_file(mapped->bytes()).sha256 != sha256) return changed_file(path);
+    stamp = now;
+    return {};
+  }
+};
+
+Result<std::shared_ptr<VerifiedFile>> open_verified(const fs::path& file,
+                                                    const std::string& expected) {
+  auto mapped = os::WatchedFile::open(file.string());
+  if (!mapped) return fail(mapped.error());
+  const std::string stamp = (*mapped)->stamp();
+  if (stamp.empty() || read_record(file) != cat(expected, " ", stamp)) {
+    const auto sha256 = hash_and_record(file, **mapped);
+    if (!sha256) return fail(sha256.error());
+    if (*sha256 != expected) return foreign_file(file);
+  }
+  return std::make_shared<VerifiedFile>(VerifiedFile{file, expected, std::move(*mapped), stamp});
+}
+
 Status verify_file(const fs::path& file, const std::string& expected) {
-  if (read_record(file) == cat(expected, " ", os::stamp_of(file))) return {};
-  const auto sha256 = hash_and_record(file);
-  if (!sha256) return fail(sha256.error());
-  return *sha256 == expected ? Status{} : foreign_file(file);
+  return open_verified(file, expected).map([](const auto&) {});
 }
 
 // A worker that has found the damage restarts, and must then stay out of the run.
@@ -122,13 +161,13 @@ bool is_aligned(std::span<const std::byte> bytes) {
   return reinterpret_cast<std::uintptr_t>(bytes.data()) % alignof(float) == 0;
 }
 
-Result<NpyArray> map_array(const fs::path& file, std::string_view dtype,
-                           const std::vector<std::uint64_t>& shape) {
-  auto array = NpyArray::open(file.string());
+Result<NpyArray> array_in(const VerifiedFile& file, std::string_view dtype,
+                          const std::vector<std::uint64_t>& shape) {
+  auto array = NpyArray::parse(file.mapped->bytes(), file.path.string());
   if (!array) return array;
   const bool fits = array->dtype() == dtype && array->shape() == shape && !array->is_column_major();
   if (fits && (array->rows() == 0 || is_aligned(array->row(0)))) return array;
-  return damaged_file(file, cat("expected an array of the shape ", shape_text(shape)));
+  return damaged_file(file.path, cat("expected an array of the shape ", shape_text(shape)));
 }
 
 const float* floats_of(const NpyArray& array, std::uint64_t row) {
@@ -136,10 +175,13 @@ const float* floats_of(const NpyArray& array, std::uint64_t row) {
 }
 
 // A model uses a class as an index.
+bool is_class(float label, std::size_t classes) {
+  return label >= 0 && label < static_cast<float>(classes) && label == std::floor(label);
+}
+
 Status check_classes(const NpyArray& targets, std::size_t classes) {
   for (std::uint64_t row = 0; classes > 0 && row < targets.rows(); ++row) {
-    const float label = *floats_of(targets, row);
-    if (!(label >= 0 && label < static_cast<float>(classes) && label == std::floor(label)))
+    if (!is_class(*floats_of(targets, row), classes))
       return damaged_file(targets.name(), cat("row ", row, " has an invalid class"));
   }
   return {};
@@ -266,17 +308,29 @@ Status verify_part(const fs::path& folder, const Part& part) {
 }
 
 Result<Examples> map_part(const fs::path& folder, const Part& part, const Schema& schema) {
+  const auto inputs_file = open_verified(folder / part.inputs_file(), part.inputs_sha256);
+  if (!inputs_file) return fail(inputs_file.error());
+  const auto targets_file = open_verified(folder / part.targets_file(), part.targets_sha256);
+  if (!targets_file) return fail(targets_file.error());
   const auto inputs =
-      map_array(folder / part.inputs_file(), inputs_dtype(schema), inputs_shape(schema, part.rows));
+      array_in(**inputs_file, inputs_dtype(schema), inputs_shape(schema, part.rows));
   if (!inputs) return fail(inputs.error());
-  const auto targets = map_array(folder / part.targets_file(), kNpyFloat32, {part.rows});
+  const auto targets = array_in(**targets_file, kNpyFloat32, {part.rows});
   if (!targets) return fail(targets.error());
   if (auto ok = check_classes(*targets, schema.labels.size()); !ok) return fail(ok.error());
-  const auto read = [schema, inputs = *inputs, targets = *targets](std::uint64_t row, float* to) {
+  // Each function keeps the files watched.
+  const std::pair files{*inputs_file, *targets_file};
+  const auto read = [files, schema, inputs = *inputs, targets = *targets](std::uint64_t row,
+                                                                          float* to) {
     read_inputs(schema, inputs, row, to);
-    return *floats_of(targets, row);
+    const float target = *floats_of(targets, row);
+    // A file that has changed may have any value, and check_unchanged() comes only later.
+    return schema.labels.empty() || is_class(target, schema.labels.size()) ? target : 0;
   };
-  return Examples{schema.input_shape(), schema.outputs(), part.rows, read};
+  const auto check_unchanged = [files] {
+    return files.first->check_unchanged().and_then([&] { return files.second->check_unchanged(); });
+  };
+  return Examples{schema.input_shape(), schema.outputs(), part.rows, read, check_unchanged};
 }
 
 void standardize(const ImageInputs& image, std::span<float> pixels) {

@@ -50,7 +50,7 @@ void remove_part(const std::filesystem::path& folder, const Part& part);
 // check, or that were copied.
 Status verify_part(const std::filesystem::path& folder, const Part& part);
 
-// Maps the files. It checks their shapes and their labels, but no checksum.
+// Maps the files. It verifies them as verify_part() does, and checks their shapes and their labels.
 Result<Examples> map_part(const std::filesystem::path& folder, const Part& part,
                           const Schema& schema);
 

@@ -504,6 +504,39 @@ TEST_F(Partition, AHostReadsOnlyWhatItHoldsAndNamesEachFault) {
   EXPECT_THAT(refusal(), HasSubstr("a manifest, but no partition"));
 }
 
+TEST_F(Partition, AFileThatChangesUnderItsReaderIsNamedAndCrashesNothing) {
+  const Manifest manifest = split({{write_rows("a.csv", 0, 20'000)}, 3}).value();
+  const TrainingSet set = open_training_set(spec_).value();
+  const Examples validation = open_test_set(spec_.data).value();
+  const auto train_on = [&](std::uint64_t sample) {
+    EXPECT_TRUE(set.open_samples({&sample, 1}));
+    float input = 0;
+    const float target = set.examples.read(sample, &input);
+    EXPECT_TRUE(set.examples.is_regression() || target < static_cast<float>(set.examples.outputs));
+    const Status unchanged = set.examples.check_unchanged();
+    return unchanged ? "" : to_string(unchanged.error());
+  };
+  const std::uint64_t last = set.examples.size - 1;
+  const std::uint64_t middle = last / 2;
+  EXPECT_EQ(train_on(0) + train_on(middle) + train_on(last), "");
+
+  // After a rename, the reader keeps the old bytes.
+  fs::rename(write("other", "text"), out_ / "partition-0-inputs.npy");
+  EXPECT_EQ(train_on(0), "");
+
+  const fs::path overwritten = out_ / "partition-1-targets.npy";
+  const auto written = fs::last_write_time(overwritten);
+  std::fstream(overwritten) << std::string(fs::file_size(overwritten), 'x');
+  fs::last_write_time(overwritten, written + std::chrono::seconds(1));  // The clock may be coarse.
+  EXPECT_THAT(train_on(middle), HasSubstr("partition-1-targets.npy: the file has changed"));
+
+  fs::resize_file(out_ / "partition-2-inputs.npy", 0);
+  EXPECT_THAT(train_on(last), HasSubstr("partition-2-inputs.npy: the file has changed"));
+
+  fs::resize_file(out_ / "validation-inputs.npy", 200);
+  EXPECT_FALSE(validation.check_unchanged());
+}
+
 TEST_F(Partition, AHostileFolderNeitherOverwritesAFileNorBlocks) {
   const Manifest manifest = split({{write_rows("a.csv", 0, 100)}, 2}).value();
   const fs::path own = write("thesis", "text");
