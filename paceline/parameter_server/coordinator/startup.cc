@@ -113,7 +113,10 @@ void Startup::left(WorkerId worker) {
 
 Startup::Outcome Startup::advance() {
   if (!roster_.all_initialised()) return Waiting{};
-  if (recovery_.have_servers_trained() && has_workers_for_code(strategy_, roster_)) return begin();
+  // The servers of a resumed run have trained too, but that run still waits for its machines.
+  const bool takes_over = options_.history.term > 0 && options_.quorum.machines <= 1 &&
+                          recovery_.have_servers_trained();
+  if (takes_over && has_workers_for_code(strategy_, roster_)) return begin();
   if (recovery_.awaits_workers() && out_.now() - waits_since_ < kRejoin) {
     return Waiting{};
   }
