@@ -6,6 +6,7 @@
 #include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/prepared/part_files.h"
 #include "paceline/trainers/prepared/prepare.h"
 #include "paceline/trainers/tabular/cells.h"
@@ -33,6 +34,20 @@ Status verify_all(const train::PreparedData& data) {
     if (auto ok = train::verify_part(data.folder, part); !ok) return ok;
   }
   return {};
+}
+
+// A worker computes one gradient for each partition. Batch norm then learns to expect the classes
+// of one partition, and the model fails on mixed batches. docs/explanation/partitioned-data.md has
+// the measurement behind the limit.
+bool misleads_batch_norm(const store::RunSpec& spec, const train::Manifest& manifest) {
+  constexpr double kMaxSkew = 0.7;
+  if (!spec.splits_data() || train::class_skew(manifest) <= kMaxSkew) return false;
+  const auto tensors =
+      train::tensors(spec.model.name, manifest.schema.input_shape(), manifest.schema.outputs());
+  const auto is_batch_norm = [](const Tensor& tensor) {
+    return tensor.name.ends_with(".running_mean");
+  };
+  return tensors && std::ranges::any_of(*tensors, is_batch_norm);
 }
 
 }  // namespace
@@ -98,6 +113,14 @@ std::vector<std::string> holdings_report(const store::RunSpec& spec) {
   if (spec.splits_data() && rows < kMinStepsInEpoch * step) {
     notices.push_back(cat("a step has a batch for each partition, and so ", step, " of the ", rows,
                           " samples. So few steps may learn little. Use fewer partitions"));
+  }
+  if (misleads_batch_norm(spec, parts->manifest)) {
+    notices.push_back(cat(
+        "warning: the partitions have very different classes, and the batch norm of ",
+        spec.model.name,
+        " sees one partition at a time. That can cost much accuracy. Use a model without batch "
+        "norm, such as --set model.name=alexnet_small. "
+        "Or shuffle the samples, with --partitions in place of --by-file in `paceline partition`"));
   }
   if (lacks_validation(*parts)) {
     notices.push_back(cat(data.path,

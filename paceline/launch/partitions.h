@@ -27,7 +27,7 @@ std::optional<std::uint32_t> stragglers_of_partitions(const store::RunSpec& spec
 // Returns true if this host cannot train the run without others.
 bool lacks_partitions(const store::RunSpec::Data& data);
 
-// Returns notices that say what this host has and lacks.
+// Returns notices that say what this host has and lacks, and warn of partitions that train badly.
 std::vector<std::string> holdings_report(const store::RunSpec& spec);
 
 }  // namespace paceline::launch

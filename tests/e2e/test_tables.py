@@ -212,6 +212,22 @@ def test_the_training_loss_does_not_depend_on_the_groups():
     assert shared == pytest.approx(alone, rel=0.05)
 
 
+@pytest.mark.full
+def test_batch_norm_on_partitions_of_one_class_gets_a_warning():
+    for number, picture in enumerate(np.random.default_rng(0).integers(256, size=(40, 8, 8), dtype=np.uint8)):
+        path = pathlib.Path(f"site{number % 2}/class{number % 2}/{number}.pgm")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(b"P5 8 8 255\n" + picture.tobytes())
+    paceline("partition", "site0", "site1", "--by-file", "--out", "sorted")
+    paceline("partition", "site0", "site1", "--partitions", "2", "--out", "shuffled")
+
+    def warns(data, model):
+        words = ["train", "--data", data, f"--set=model.name={model}", "-np", "1", "--epochs", "1"]
+        return "batch norm" in paceline(*words, "--set=train.evaluate=false").stderr
+
+    assert warns("sorted", "resnet20") and not warns("shuffled", "resnet20") and not warns("sorted", "mlp")
+
+
 @pytest.mark.parametrize("model", ["mlp", pytest.param("resnet20", marks=pytest.mark.full)])
 def test_a_folder_of_images_trains_and_predicts_files_and_arrays(model):
     rng = np.random.default_rng(0)

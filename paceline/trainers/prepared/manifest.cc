@@ -165,4 +165,25 @@ Baseline baseline_of(const Manifest& manifest) {
   return {.accuracy = static_cast<double>(correct) / rows, .loss = loss / rows};
 }
 
+double class_skew(const Manifest& manifest) {
+  const Part train = manifest.training_set();
+  const auto rows = static_cast<double>(train.rows);
+  double chi_squared = 0;
+  double classes = 0;
+  for (std::size_t i = 0; i < train.class_counts.size(); ++i) {
+    if (train.class_counts[i] == 0) continue;
+    ++classes;
+    const double share = static_cast<double>(train.class_counts[i]) / rows;
+    for (const Part& part : manifest.partitions) {
+      const double expected = share * static_cast<double>(part.rows);
+      chi_squared += std::pow(static_cast<double>(part.class_counts[i]) - expected, 2) / expected;
+    }
+  }
+  const auto partitions = static_cast<double>(manifest.partitions.size());
+  if (classes < 2 || partitions < 2) return 0;
+  const double by_chance = (classes - 1) * (partitions - 1);
+  return std::sqrt(std::max(0.0, chi_squared - by_chance) / rows /
+                   (std::min(classes, partitions) - 1));
+}
+
 }  // namespace paceline::train

@@ -72,4 +72,8 @@ struct Baseline {
 };
 Baseline baseline_of(const Manifest& manifest);
 
+// Returns Cramér's V between a sample's partition and its class. It is 0 if the partitions differ
+// only by chance, or have no classes. It is near 1 if each partition has classes of its own.
+double class_skew(const Manifest& manifest);
+
 }  // namespace paceline::train

@@ -3,6 +3,7 @@
 #include <cmath>
 #include <filesystem>
 #include <fstream>
+#include <numeric>
 #include <set>
 
 #include <gmock/gmock.h>
@@ -535,6 +536,23 @@ TEST_F(Partition, AFileThatChangesUnderItsReaderIsNamedAndCrashesNothing) {
 
   fs::resize_file(out_ / "validation-inputs.npy", 200);
   EXPECT_FALSE(validation.check_unchanged());
+}
+
+TEST(ClassSkew, TellsSortedPartitionsFromShuffledOnes) {
+  const auto skew = [](const std::vector<std::vector<std::uint64_t>>& partitions) {
+    Manifest manifest;
+    manifest.schema.labels.resize(partitions.front().size());
+    for (const auto& counts : partitions)
+      manifest.partitions.push_back(
+          {.rows = std::reduce(counts.begin(), counts.end()), .class_counts = counts});
+    return class_skew(manifest);
+  };
+  EXPECT_NEAR(skew({{900, 0, 0, 0}, {0, 50, 50, 0}}), 1, 0.01);
+  EXPECT_NEAR(skew({{900, 100}, {100, 900}}), 0.8, 0.01);
+  EXPECT_EQ(skew({{900, 100}, {90, 10}}), 0);
+  EXPECT_EQ(skew({{1, 1, 0, 0}, {0, 1, 1, 0}, {0, 0, 1, 1}}), 0)
+      << "so few samples differ by chance";
+  EXPECT_EQ(skew({{5, 7}}), 0);
 }
 
 TEST_F(Partition, AHostileFolderNeitherOverwritesAFileNorBlocks) {
