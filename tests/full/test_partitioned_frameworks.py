@@ -38,12 +38,14 @@ def optimize(parameters):
 TRAINER = """
 import transformers
 
-config = transformers.GPT2Config(vocab_size=20, n_embd=8, n_layer=1, n_head=1, resid_pdrop=0, embd_pdrop=0, attn_pdrop=0)
+config = transformers.GPT2Config(
+    vocab_size=20, n_embd=8, n_layer=1, n_head=1, resid_pdrop=0, embd_pdrop=0, attn_pdrop=0
+)
 arguments = transformers.TrainingArguments(
-    "out", disable_tqdm=True, per_device_train_batch_size=4, gradient_accumulation_steps=2, num_train_epochs=9, learning_rate=0.3,
+    "out", per_device_train_batch_size=4, gradient_accumulation_steps=2, num_train_epochs=9, learning_rate=0.3,
     optim="sgd", use_cpu=True, report_to=[], eval_strategy="epoch", save_strategy="epoch",
     metric_for_best_model="score", greater_is_better=False, lr_scheduler_type="reduce_lr_on_plateau",
-    lr_scheduler_kwargs={"factor": 0.5, "patience": 0},
+    lr_scheduler_kwargs={"factor": 0.5, "patience": 0}, disable_tqdm=True,
 )
 transformers.Trainer(
     transformers.GPT2LMHeadModel(config), arguments, train_dataset=train_set, eval_dataset=site(numbers[0]),

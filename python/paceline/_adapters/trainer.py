@@ -326,7 +326,7 @@ class _Training:
     def on_epoch_end(
         self, original: _Event, args: TrainingArguments, state: TrainerState, control: TrainerControl
     ) -> TrainerControl:
-        trainer, session, cursor = self._trainer, self._session, self._session.cursor
+        trainer, session = self._trainer, self._session
         _add_requests(control, self._deferred)
         self._deferred, self._is_in_epoch = TrainerControl(), False
         if self._work is None:  # `get_batch_samples` has set the flag. Callbacks and checkpoints must not see that.
