@@ -378,7 +378,10 @@ void Hosts::carry_out(Site site, const agent::Exit& exit) {
   children_.note(site, cat("exits with ", to_int(exit.exit_code), " ", why));
   children_.on_agent_exit(site);
   sites_[site].is_gone = true;
-  const bool has_ended_it = exit.has_led && sites_[site].agent->latest_map().ended;
+  // A leader may lose its majority just as its coordinator completes the run. No map says so then.
+  const bool has_final_model = exit.has_finished && exit.remote_model.empty();
+  const bool has_ended_it =
+      (exit.has_led && sites_[site].agent->latest_map().ended) || has_final_model;
   const bool decides = end_ ? end_->site == site : has_ended_it || !is_running();
   if (decides) end_ = {{exit.exit_code, why.empty() && end_ ? end_->how.why : why}, site};
   if (sites_[site].children.empty() && sites_.size() == 1) return;
