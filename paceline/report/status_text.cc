@@ -124,6 +124,16 @@ std::string names_cell(const Json& names, std::size_t count) {
   return printable(cat(join(words), more > 0 ? cat(" and ", more, " more") : ""));
 }
 
+std::string copies_words(const Json& status) {
+  const Json& partitions = list(status, "partitions");
+  if (partitions.empty()) return {};
+  std::uint64_t fewest = whole_number(partitions.front(), "copies");
+  for (const Json& partition : partitions)
+    fewest = std::min(fewest, whole_number(partition, "copies"));
+  return cat(partitions.size(), " partitions, the rarest on ", fewest,
+             fewest == 1 ? " host" : " hosts");
+}
+
 // Partitions with the same hosts share a row. The rows with the fewest copies come first.
 std::string partitions_table(const Json& status) {
   struct Row {
@@ -511,6 +521,7 @@ std::string status_report(const Json& status) {
   line("metrics", metrics);
   line("time", shares);
   line("advice", {text(status, "advice")});
+  line("data", {copies_words(status)});
   line("checkpoint", {saved ? cat(rough_duration(*saved), " ago") : ""});
   report += cat("\n", machines_table(status), workers_table(status), partitions_table(status));
   if (!list(status, "alerts").empty()) report += "\n";
