@@ -117,7 +117,7 @@ std::string describe(const store::RunSpec& config, const Preview& preview) {
     if (config.code.scheme != "none") out += cat("code        ", config.code.scheme, "\n");
     out += cat("partitions  ", config.data.partitions, ". A step has ",
                config.data.partitions * config.train.batch_size,
-               " samples, from all of them. The hosts' files decide the groups\n");
+               " samples, from all of them. The hosts' files and speeds decide the groups\n");
   } else if (preview.code) {
     out += cat(
         "code        ", preview.code->spec(), "\n",

@@ -44,6 +44,8 @@ struct Lease {
   std::uint32_t partitions = 1;  // Batches in one step. Only a gradient code has several.
   SampleStream samples = {};
   bool more = false;  // Other samples are free, so a worker that reads ahead may wait for them.
+  std::optional<Coding> coding =
+      {};  // The code from this step on, if it may differ from Welcome's.
   bool operator==(const Lease&) const = default;
 };
 

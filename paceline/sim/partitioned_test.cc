@@ -124,6 +124,85 @@ TEST(PartitionedData, SavesAndWaitsUntilAHostBringsTheLostPartitions) {
   EXPECT_THAT(saved.warnings, Contains(HasSubstr("no host of the run holds partitions 2, 3")));
 }
 
+// A partition takes `steps[i]` milliseconds on host i, and each host holds all twelve.
+TestScenario shared_disk(const std::string& code, const std::vector<int>& steps,
+                         std::uint64_t updates) {
+  TestScenario scenario = six_hosts();
+  scenario.partition_sizes.assign(12, 10);
+  scenario.dataset_size = 120;
+  scenario.run.data_partitions = 12;
+  scenario.run.code = code;
+  scenario.run.servers = 1;
+  scenario.run.samples = updates * 12 * scenario.run.batch_size;
+  scenario.run.workers = scenario.run.quorum.machines = scenario.agent.min_machines =
+      static_cast<std::uint32_t>(steps.size());
+  scenario.speeds.clear();
+  scenario.hosts.clear();
+  for (const int step : steps) {
+    scenario.speeds.push_back({.step = milliseconds(step)});
+    scenario.hosts.push_back({.joins = milliseconds(200) * std::ssize(scenario.hosts),
+                              .partitions = {0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11}});
+  }
+  return scenario;
+}
+
+TEST(PartitionedData, FastHostsDoMoreAfterAFewSteps) {
+  for (TestScenario scenario :
+       {shared_disk("frc:s=0", {10, 10, 40}, 48), shared_disk("frc:s=1", {10, 40, 10, 40}, 48),
+        shared_disk("frc:s=1", {10, 10, 40, 40}, 48)}) {
+    scenario.balance = {milliseconds(62), 1};
+    run_well(scenario);
+  }
+}
+
+TEST(PartitionedData, AnIdleHostGetsPartitionsWhenItHasRecovered) {
+  TestScenario scenario = shared_disk("frc:s=0", {40, 40, 40}, 1800);
+  scenario.speeds[2].slow = {{6.5, seconds(30), seconds(100)}};
+  scenario.balance = {milliseconds(162), 3};  // Its trial may need a correction.
+  run_well(scenario);
+}
+
+TEST(PartitionedData, ALossLeavesTheToleranceIfTheCopiesAllowIt) {
+  TestScenario scenario = shared_disk("frc:s=1", {100, 100, 100, 100, 100, 100}, 100);
+  scenario.agent.lost_after = scenario.run.timeouts.silence = seconds(6);
+  scenario.longest_step = milliseconds(1500);
+  for (Site frozen = 2; frozen < 6; ++frozen) {
+    scenario.host_faults = {{HostFault::Kind::SwitchOff, 1, seconds(5)},
+                            {HostFault::Kind::Pause, frozen, seconds(25), seconds(4)}};
+    run_well(scenario);
+  }
+}
+
+TEST(PartitionedData, NeitherJitterNorShortStallsChangeTheGroups) {
+  TestScenario scenario = shared_disk("frc:s=0", {100, 100, 100}, 300);
+  for (Speed& speed : scenario.speeds) speed.jitter = 0.2;
+  for (int at = 30; at < 130; at += 25)
+    scenario.speeds[at % 3].slow.push_back({3, seconds(at), seconds(at + 6)});
+  EXPECT_EQ(run_well(scenario).regroupings, 0U);
+}
+
+// Host 0 has the second copy of partitions 2 and 3, but its own group needs it.
+TEST(PartitionedData, SaysThatItHasLostItsTolerance) {
+  TestScenario scenario = six_hosts();
+  scenario.hosts[0].partitions = {0, 1, 2, 3};
+  scenario.host_faults = {{HostFault::Kind::SwitchOff, 2, seconds(6)}};
+  EXPECT_THAT(Watched(scenario).warnings,
+              Contains(HasSubstr("Fewer have partitions 2, 3")).Times(1));
+}
+
+TEST(PartitionedData, NamesASlowHostWithPrivateDataOnce) {
+  TestScenario scenario = shared_disk("frc:s=0", {100, 400, 100}, 40);
+  const auto waits = HasSubstr("each step waits for");
+  EXPECT_THAT(Watched(scenario).warnings, Not(Contains(waits)));
+  scenario.hosts[0].partitions = {0, 1, 2, 3};
+  scenario.hosts[1].partitions = {4, 5, 6, 7};
+  scenario.hosts[2].partitions = {8, 9, 10, 11};
+  EXPECT_THAT(Watched(scenario).warnings,
+              Contains(::testing::AllOf(waits, HasSubstr("for worker 1"),
+                                        HasSubstr("partitions 4, 5, 6, 7")))
+                  .Times(1));
+}
+
 TEST(PartitionedData, AnotherMethodRefusesAHostWithoutAllPartitions) {
   TestScenario scenario = six_hosts();
   scenario.run.code.clear();

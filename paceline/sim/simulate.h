@@ -51,6 +51,7 @@ struct SimResult {
 
   std::uint64_t link_breaks = 0;
   std::uint64_t torn_checkpoints = 0;
+  std::uint64_t regroupings = 0;  // Changes of the groups while a checked run trains.
   bool operator==(const SimResult&) const = default;
 };
 

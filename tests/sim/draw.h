@@ -28,7 +28,8 @@ TestScenario draw_freezes(std::uint64_t seed);
 TestScenario draw_stalls(std::uint64_t seed);
 // Draws a run under a repetition code whose hosts hold some partitions of the data. It has the
 // faults of draw_hosts() or of draw_reboots(), so a partition may be missing for a while, or for
-// good.
+// good. The speeds are unequal, and change. Each eighth run is a long one on a shared disk, which
+// must reach a good pace.
 TestScenario draw_partitioned(std::uint64_t seed);
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.

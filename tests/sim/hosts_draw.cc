@@ -224,6 +224,79 @@ void draw_holdings(TestScenario& scenario, Rng& rng, std::uint64_t stragglers) {
   }
 }
 
+// Returns the best time of a step if all hosts hold all partitions. `steps` has each host's time
+// for one partition. The fastest hosts lead the groups, and each partition goes where it ends
+// first.
+Duration best_pace(std::vector<Duration> steps, std::uint64_t stragglers,
+                   std::uint32_t partitions) {
+  std::ranges::sort(steps);
+  steps.resize(steps.size() / (stragglers + 1));
+  std::vector<Duration> ends;
+  for (const Duration step : steps) {
+    for (std::int64_t count = 1; count <= partitions; ++count) ends.push_back(count * step);
+  }
+  std::ranges::sort(ends);
+  return ends[partitions - 1];
+}
+
+// Within 20 s one host changes its speed for good. Another one may die, and so may the coordinator.
+// Short stalls go on until the end.
+TestScenario draw_shared_disk(std::uint64_t seed) {
+  Rng rng = Rng(seed).stream("shared disk");
+  const auto up_to = [&](Duration max_value) {
+    return Duration{rng.between(0, max_value.count())};
+  };
+  const auto hosts = static_cast<Site>(3 + rng.below(4));
+  const std::uint64_t stragglers = rng.below(hosts < 5 ? 2 : 3);
+  TestScenario scenario{{.seed = seed, .parameter_count = 12, .dataset_size = 0}};
+  core::ps::CoordinatorOptions& run = scenario.run;
+  run.workers = run.quorum.machines = scenario.agent.min_machines = hosts;
+  run.code = cat("frc:s=", stragglers);
+  run.batch_size = 2;
+  run.data_partitions = static_cast<std::uint32_t>(4 + rng.below(12));
+  HostSpec host{.link = LinkOptions{.latency = up_to(milliseconds(2))}};
+  for (std::uint32_t partition = 0; partition < run.data_partitions; ++partition) {
+    scenario.dataset_size += scenario.partition_sizes.emplace_back(20 + rng.below(20));
+    host.partitions.push_back(partition);
+  }
+  const double jitter = 0.15 * rng.unit();
+  std::vector<Duration> steps;
+  for (Site site = 0; site < hosts; ++site) {
+    host.joins = site * milliseconds(200);  // So each host's rank is its site.
+    scenario.hosts.push_back(host);
+    steps.push_back(milliseconds(100) + up_to(milliseconds(rng.chance(1, 2) ? 300 : 30)));
+    const Time stall = up_to(seconds(150));
+    scenario.speeds.push_back(
+        {.step = steps.back(), .jitter = jitter, .slow = {{2, stall, stall + seconds(2)}}});
+  }
+  const Duration fastest = best_pace(steps, stragglers, run.data_partitions);
+
+  // Without stragglers a slow host may be idle. The run would notice its recovery only much later.
+  const std::uint64_t changes = rng.below(hosts);
+  const Time change = seconds(5) + up_to(seconds(15));
+  const bool recovers = stragglers > 0 && rng.chance(1, 2);
+  scenario.speeds[changes].slow.push_back(recovers ? SlowPhase{3, {}, change}
+                                                   : SlowPhase{3, change, scenario.limit});
+  if (!recovers) steps[changes] *= 3;
+  const auto victim = static_cast<Site>(1 + rng.below(hosts - 1));
+  const bool dies = rng.chance(1, 2);
+  scenario.host_faults = {{.kind = dies ? HostFault::Kind::SwitchOff : HostFault::Kind::Pause,
+                           .site = victim,
+                           .at = seconds(3) + up_to(seconds(15)),
+                           .length = up_to(seconds(5))}};
+  if (dies) steps.erase(steps.begin() + victim);
+  if (rng.chance(1, 4)) scenario.faults = {{.node = kCoordinator, .at = up_to(seconds(20))}};
+  scenario.agent.lost_after = run.timeouts.silence = seconds(8);
+
+  // The run ignores a gain below 10%, and its medians have some of the jitter.
+  const Duration best = best_pace(steps, stragglers, run.data_partitions);
+  scenario.balance = {from_seconds(to_seconds(best) * 1.12 * (1 + jitter)) + milliseconds(10), 6};
+  const auto updates = static_cast<std::uint64_t>(seconds(20) / fastest +
+                                                  std::max<std::int64_t>(seconds(60) / best, 100));
+  run.samples = (updates + Balance::kLastSteps) * run.data_partitions * run.batch_size;
+  return scenario;
+}
+
 }  // namespace
 
 void add_hosts(TestScenario& scenario, Duration length) { HostsDrawer(scenario, length).draw(); }
@@ -325,6 +398,7 @@ TestScenario draw_stalls(std::uint64_t seed) {
 }
 
 TestScenario draw_partitioned(std::uint64_t seed) {
+  if (seed % 8 == 0) return draw_shared_disk(seed);
   Rng rng = Rng(seed).stream("partitioned data");
   TestScenario scenario{{.seed = seed, .parameter_count = 12}};
   core::ps::CoordinatorOptions& run = scenario.run;
@@ -353,7 +427,12 @@ TestScenario draw_partitioned(std::uint64_t seed) {
       static_cast<std::uint64_t>(steps) * run.data_partitions * run.batch_size - rng.below(2);
   run.checkpoints = {.every = seconds(rng.chance(1, 2) ? 10 : 0)};
   run.evaluation = {.enabled = rng.chance(1, 4)};
-  scenario.speeds = {{.step = 2 * length / steps / run.data_partitions, .jitter = 0.2}};
+  for (std::size_t rank = 0; rank < 2 * scenario.hosts.size(); ++rank) {
+    const Duration step = length / steps / run.data_partitions * rng.between(1, 5);
+    const Time change{rng.between(0, 2 * length.count())};
+    scenario.speeds.push_back({.step = step, .jitter = 0.2});
+    if (rng.chance(1, 3)) scenario.speeds.back().slow = {{3, change, change + length}};
+  }
   return scenario;
 }
 

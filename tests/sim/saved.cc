@@ -70,11 +70,12 @@ PACELINE_STRUCT(HostFault, kind, site, at, length, is_ruthless)
 PACELINE_STRUCT(BadWorker, worker, from, steps, factor, hits_payloads)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, timeout, epochs, max_steps, breaks_after, optimizer, lr,
                 positions)
+PACELINE_STRUCT(Balance, step, max_regroupings)
 PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size,
                 partition_sizes, script, speeds, step_floor, evaluation, retry, give_up,
                 start_within, start_at, hosts, host_cuts, host_faults, agent_faults, agent, network,
                 cuts, faults, bad_worker, calm_from, reports_deaths, torn, may_fail, longest_step,
-                limit, max_norm)
+                balance, limit, max_norm)
 PACELINE_STRUCT(lockstep::Garbage, worker, from, steps, value, is_after_exchange)
 PACELINE_STRUCT(lockstep::Hang, worker, step, is_busy, gives_replica)
 PACELINE_STRUCT(lockstep::Effort, cold, per_pass, spread, evaluation, reading, dummy)

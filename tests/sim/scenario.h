@@ -78,6 +78,13 @@ struct ScriptOptions {
   }
 };
 
+// What a run on partitioned data must reach in its last steps (invariant 20).
+struct Balance {
+  static constexpr std::size_t kLastSteps = 40;
+  Duration step{};                    // Longest median step.
+  std::uint64_t max_regroupings = 0;  // In the whole run. The last steps may have one.
+};
+
 // A scenario with the parts that only a checked run (checked_run.h) carries out.
 struct TestScenario : Scenario {
   std::vector<TensorShape> tensors;     // Without tensors, the model is one vector.
@@ -92,6 +99,7 @@ struct TestScenario : Scenario {
   // Set if the run tolerates all faults. A longer time between two updates then breaks
   // invariant 17.
   std::optional<Duration> longest_step;
+  std::optional<Balance> balance;
 
   // After this time no new fault hits a host, and none joins.
   Time hosts_calm_from() const {

@@ -98,6 +98,7 @@ struct Sum {
   std::uint64_t forked = 0;  // The checkers stop when each of two hosts has gone on alone.
   std::uint64_t stalls = 0;
   std::uint64_t replayed_steps = 0;
+  std::uint64_t regroupings = 0;
   std::uint64_t events = 0;
   lockstep::FleetCheck fleets;
 };
@@ -120,6 +121,7 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
   const SimResult result = check();
   if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
   sum.events += result.events;
+  sum.regroupings += result.regroupings;
   sum.forked += result.is_forked;
   for (const core::WorkerStats& worker : result.stats.workers) {
     sum.stalls += worker.late.stalls;
@@ -200,6 +202,7 @@ int swarm(const Arguments& arguments) {
                   " events, ", fixed(static_cast<double>(sum->events) / took.count() / 1000, 0),
                   " thousand events/s, ", fixed(took.count(), 1), " s")
                   .c_str());
+  if (arguments.kind == "--partitions") std::puts(cat(sum->regroupings, " regroupings").c_str());
   if (arguments.kind == "--fleets") {
     constexpr std::uint64_t kFleetsForAMedian = 500;
     std::puts(sum->fleets.summary().c_str());

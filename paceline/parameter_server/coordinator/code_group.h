@@ -26,8 +26,8 @@ class CodeGroup {
   virtual bool has(WorkerId worker) const { return slot_in(coding_, worker).has_value(); }
   // The code tolerates the loss of all its workers that are not among these.
   virtual bool works_with(std::span<const WorkerId> available) const = 0;
-  // Returns true if a code for the available workers would employ more of them, or restore the
-  // redundancy.
+  // Returns true if a code for the available workers is worth that they all join again. It would
+  // employ more of them, or restore the redundancy.
   virtual bool could_improve(std::span<const WorkerId> available) const = 0;
   // Makes a group of the same kind for these workers, which are in rising order.
   virtual std::unique_ptr<CodeGroup> remake(std::span<const WorkerId> workers) const = 0;

@@ -10,28 +10,23 @@ namespace {
 
 // The workers of a new machine get ready one after the other. One change is enough for them all.
 constexpr Duration kWaitForMoreSpares = std::chrono::seconds(5);
-// Other holders of a lost worker's partitions are ready, so it gets only the time for a restart.
-constexpr Duration kWaitForHolder = std::chrono::seconds(2);
 
 }  // namespace
 
 std::optional<Stop> CodeWatch::tick(bool expects_push, Version version) {
   const bool has_stepped = std::exchange(version_, version) != version;
   if (expects_push) owed_at_ = out_.now();
-  if (roster_.ready_count() == 0) return std::nullopt;
-  if (!strategy_.holders().missing(roster_.ready_workers()).empty()) return std::nullopt;
-  std::vector<WorkerId> living = group_.workers();
+  if (roster_.ready_count() == 0 || strategy_.splits_data()) return std::nullopt;
+  std::vector<WorkerId> living = group().workers();
   std::erase_if(
       living, [&](WorkerId id) { return !roster_.has(worker_node(id)) || roster_.has_ended(id); });
   const auto regroup = [](std::string why) {
     return Stop{.why = std::move(why), .successor = Successor::Coordinator};
   };
-  const Duration timeout = strategy_.splits_data() ? kWaitForHolder : options_.timeouts.workers;
-  const bool is_stuck = out_.now() - owed_at_ > timeout;
-  if (is_stuck || !group_.works_with(living)) {
-    if (strategy_.splits_data()) return regroup("the partitions go to other workers");
-    return regroup(cat(group_.coding().spec, " of ", group_.workers().size(),
-                       " workers has lost more than ", group_.code().stragglers()));
+  const bool is_stuck = out_.now() - owed_at_ > options_.timeouts.workers;
+  if (is_stuck || !group().works_with(living)) {
+    return regroup(cat(group().coding().spec, " of ", group().workers().size(),
+                       " workers has lost more than ", group().code().stragglers()));
   }
   // A change discards the running step. So one that can wait comes right after an update.
   if (has_stepped && could_grow()) return regroup("the gradient code can employ more workers");
@@ -43,7 +38,7 @@ bool CodeWatch::could_grow() {
   if (std::vector<WorkerId> ready = roster_.ready_workers(); ready != ready_) {
     ready_ = std::move(ready);
     ready_since_ = out_.now();
-    is_examined_ = std::ranges::all_of(ready_, [&](WorkerId id) { return group_.has(id); });
+    is_examined_ = std::ranges::all_of(ready_, [&](WorkerId id) { return group().has(id); });
   }
   if (is_examined_) return false;
   const auto may_come = [&](WorkerId id) {
@@ -54,14 +49,14 @@ bool CodeWatch::could_grow() {
     return false;
   }
   is_examined_ = true;
-  return group_.could_improve(ready_);
+  return group().could_improve(ready_);
 }
 
 void CodeWatch::take_ranks(const std::vector<std::uint32_t>& ranks) {
   if (has_warned_ || ranks == ranks_) return;
   ranks_ = ranks;
   const auto warning =
-      group_.code().no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
+      group().code().no_saving_warning(roster_.tensors(), roster_.partition_samples(), ranks);
   has_warned_ = warning.has_value();
   if (warning) out_.log(Level::Warning, *warning);
 }

@@ -11,8 +11,9 @@ namespace paceline::core::ps {
 // Says when a run that trains needs another gradient code: it has lost more workers than the code
 // tolerates, or it could employ spare ones. The next coordinator makes that code.
 //
-// Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers, unless a
-// partition of the data is missing. No code helps then, and PartitionWatch limits the wait.
+// On partitioned data, Regrouping changes the code instead.
+//
+// Invariant: a superstep that cannot be decoded waits at most options.timeouts.workers.
 class CodeWatch {
  public:
   CodeWatch(const CoordinatorOptions& options, Outbox& out, const Roster& roster,
@@ -21,7 +22,6 @@ class CodeWatch {
         out_(out),
         roster_(roster),
         strategy_(strategy),
-        group_(*strategy.group()),
         version_(version),
         owed_at_(out.now()) {}
 
@@ -32,13 +32,13 @@ class CodeWatch {
   void take_ranks(const std::vector<std::uint32_t>& ranks);
 
  private:
+  const CodeGroup& group() const { return *strategy_.group(); }
   bool could_grow();
 
   const CoordinatorOptions& options_;
   Outbox& out_;
   const Roster& roster_;
   const Strategy& strategy_;
-  const CodeGroup& group_;
   Version version_;              // Of the model, at the last tick.
   Time owed_at_;                 // Last time at which a worker owed a push.
   std::vector<WorkerId> ready_;  // Workers that are ready.

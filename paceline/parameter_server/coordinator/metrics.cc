@@ -175,6 +175,11 @@ void Metrics::drained(WorkerId id) {
   stats_.workers[id.value].state = WorkerStats::State::Done;
 }
 
+void Metrics::idle(WorkerId id) {
+  waits_since_[id.value].reset();
+  stats_.workers[id.value].state = WorkerStats::State::Idle;
+}
+
 void Metrics::left(WorkerId id, bool others_stay) {
   end_stall(id);
   waits_since_[id.value].reset();

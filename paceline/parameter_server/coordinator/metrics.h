@@ -48,6 +48,7 @@ class Metrics {
   void begin_stall(WorkerId worker);
   void end_stall(WorkerId worker);  // No effect unless the worker is late.
   void drained(WorkerId worker);
+  void idle(WorkerId worker);  // It is spare under the code.
   void left(WorkerId worker, bool others_stay);
   std::string last_problem(WorkerId worker) const;
 

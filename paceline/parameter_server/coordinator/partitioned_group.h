@@ -1,13 +1,16 @@
 #pragma once
 
+#include <set>
+
 #include "paceline/parameter_server/coordinator/code_group.h"
+#include "paceline/parameter_server/coordinator/groups/group_planner.h"
 #include "paceline/parameter_server/coordinator/membership/partition_holders.h"
 #include "paceline/parameter_server/coordinator/options.h"
 
 namespace paceline::core::ps {
 
-// The repetition code of a run on partitioned data. The workers' partitions decide its groups
-// (ADR 32).
+// The repetition code of a run on partitioned data. The workers' partitions and speeds decide its
+// groups (ADR 32).
 class PartitionedGroup final : public CodeGroup {
  public:
   // What all codes of one run have in common. The references must outlive the group.
@@ -28,6 +31,15 @@ class PartitionedGroup final : public CodeGroup {
   bool could_improve(std::span<const WorkerId> available) const override;
   std::unique_ptr<CodeGroup> remake(std::span<const WorkerId> workers) const override;
   std::optional<std::string> weakness() const override;
+
+  std::set<std::uint32_t> exposed() const;  // The partitions whose group is too small.
+  std::string warning_for(const std::set<std::uint32_t>& exposed) const;
+
+  // These three translate for the planner, whose workers are indices into `workers`.
+  GroupingProblem problem_for(std::span<const WorkerId> workers) const;  // With equal speeds.
+  std::vector<PartitionGroup> groups_among(std::span<const WorkerId> workers) const;
+  std::unique_ptr<CodeGroup> with(std::span<const WorkerId> workers,
+                                  const std::vector<PartitionGroup>& groups) const;
 
  private:
   Run run_;

@@ -29,6 +29,14 @@ std::optional<PendingPush> PushTracker::remove(const PushId& id) {
   return push;
 }
 
+std::vector<PushId> PushTracker::ids() const {
+  std::vector<PushId> ids;
+  for (const std::vector<PendingPush>& pushes : pending_) {
+    for (const PendingPush& push : pushes) ids.push_back(push.id);
+  }
+  return ids;
+}
+
 bool Orphans::is_adopted(const PushId& push) const {
   const auto found = adopted_.find(push.worker);
   return found != adopted_.end() && push.incarnation == found->second.incarnation &&

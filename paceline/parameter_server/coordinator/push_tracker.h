@@ -85,6 +85,7 @@ class PushTracker {
   // Null: the push is not pending.
   std::optional<PendingPush> remove(const PushId& id);
   std::size_t size() const { return size_; }
+  std::vector<PushId> ids() const;
 
   Orphans& orphans() { return orphans_; }
 

@@ -16,6 +16,7 @@ struct WorkerLease {
   Step next_report = 0;  // Step after that of its newest Progress.
   LeasedSamples samples;
   bool is_in_flight = false;  // It computes `step`, and the policy has not released it yet.
+  bool knows_code = false;    // It has pushed under the present code.
 
   PushId push(WorkerId worker) const { return {worker, incarnation, step}; }
 

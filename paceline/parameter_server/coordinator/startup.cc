@@ -22,12 +22,7 @@ Stop servers_disagree() {
 bool has_workers_for_code(const Strategy& strategy, const Roster& roster) {
   if (!strategy.group()) return false;
   const CodeGroup& group = *strategy.group();
-  if (strategy.splits_data()) {
-    // This code is that of the last coordinator. A spare worker may be the reason for a new one.
-    const auto is_spare = [&](WorkerId id) { return !roster.has_ended(id) && !group.has(id); };
-    return group.works_with(roster.ready_workers()) &&
-           std::ranges::none_of(roster.machines().present_workers(), is_spare);
-  }
+  if (strategy.splits_data()) return group.works_with(roster.ready_workers());
   if (roster.ready_count() >= group.workers().size()) return true;
   const auto is_awaited_spare = [&](WorkerId id) {
     return roster.is_awaited(id) && !group.has(id);

@@ -8,7 +8,6 @@
 #include "paceline/base/text.h"
 #include "paceline/core/machines.h"
 #include "paceline/parameter_server/coordinator/full_data_group.h"
-#include "paceline/parameter_server/coordinator/partitioned_group.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -101,6 +100,11 @@ void Strategy::take(WorkerId worker, const Machine& host,
 void Strategy::adopt(const protocol::Register& server) {
   if (server.coding.spec.empty() && !server.has_parameters) return;
   set_partitions(partitions_.value_or(partitions_in(server.coding)), server.coding);
+}
+
+const PartitionedGroup& Strategy::partitioned_group() const {
+  PACELINE_CHECK(splits_data(), "only a run that splits its data has groups of partitions");
+  return static_cast<const PartitionedGroup&>(*group_);
 }
 
 std::span<const std::uint32_t> Strategy::partitions_of(WorkerId worker) const {

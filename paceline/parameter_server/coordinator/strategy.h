@@ -8,6 +8,7 @@
 #include "paceline/parameter_server/coordinator/code_group.h"
 #include "paceline/parameter_server/coordinator/membership/partition_holders.h"
 #include "paceline/parameter_server/coordinator/options.h"
+#include "paceline/parameter_server/coordinator/partitioned_group.h"
 
 namespace paceline::core::ps {
 
@@ -16,8 +17,8 @@ namespace paceline::core::ps {
 // The configuration of C++ workers says how many partitions their data has. A script decides that
 // at run time, so the strategy learns it from the servers or from the first worker.
 //
-// Invariants: (1) a run with a code has the policy bsp; (2) neither changes once training has
-// begun.
+// Invariants: (1) a run with a code has the policy bsp; (2) once training has begun, only the
+// groups of partitioned data change.
 class Strategy {
  public:
   // policy: not null. The code is made for the workers of the present machines.
@@ -33,6 +34,7 @@ class Strategy {
   // ---- partitioned data (ADR 32)
   // Each worker computes only some partitions of the data, and the run has a repetition code.
   bool splits_data() const { return partitions_ > 1U && !partition_code_.empty(); }
+  const PartitionedGroup& partitioned_group() const;  // Requires splits_data().
   const PartitionHolders& holders() const { return holders_; }
   // Returns the partitions of the data that the worker computes, or none if each worker has all.
   std::span<const std::uint32_t> partitions_of(WorkerId worker) const;

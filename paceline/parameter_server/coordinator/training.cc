@@ -45,6 +45,8 @@ Training::Training(Parts parts, RunState state)
            cat("training begins: ", roster_.ready_count(), " workers, ", options_.servers,
                " servers, ", roster_.parameter_count(), " parameters, ",
                ledger_.in_units(ledger_.samples()), " ", options_.unit()));
+  if (strategy_.splits_data())
+    regrouping_.emplace(Regrouping::Parts{options_, out_, roster_, strategy_, metrics_.stats()});
   if (const auto& policy = state.policy) {
     update_rule_.resume(policy->behind, version_);
     feed(sync::Resumed{policy->superstep});
@@ -84,6 +86,7 @@ void Training::feed(Event what) {
     carry_out(event, strategy_.policy().step(event));
   }
   events_.clear();
+  if (next_group_ && !ending_) regroup();
 }
 
 // The order matters. Updates come first, so that released workers start from the new version. Drops
@@ -102,9 +105,15 @@ void Training::carry_out(const sync::Event& event, const sync::Decision& decisio
   for (const WorkerId worker : decision.cancel) {
     cancel(worker, decide);
     metrics_.cancelled(worker);
+    const PushId push = leases_[worker].push(worker);
+    if (!regrouping_ || !regrouping_->speeds().begin_probe(push, out_.now()))
+      tell_cancelled(worker);
   }
+  if (has_updates && regrouping_) next_group_ = regrouping_->after_update();
   if (pushes_.size() == 0) ledger_.begin_superstep();  // Nobody owes a push, so this is a barrier.
-  for (const WorkerId worker : decision.release) release(worker, decide);
+  for (const WorkerId worker : decision.release) {
+    if (!next_group_) release(worker, decide);
+  }
   if (has_updates && evaluations_.is_due(ledger_.applied_count()) && roster_.evaluator().in &&
       !evaluations_.is_full()) {
     ask_evaluation(decide, false);
@@ -224,11 +233,43 @@ void Training::drop(const PushId& id, protocol::Decide& decide) {
 // The worker comes back into the policy when it asks for its next step.
 void Training::cancel(WorkerId id, protocol::Decide& decide) {
   slots_.apply(id, SlotEvent::Cancel, out_.now());
-  const PushId push = leases_[id].push(id);
-  drop(push, decide);
+  drop(leases_[id].push(id), decide);
   leases_.take_back(id);
   ++leases_[id].next_step;
-  out_.send(worker_node(id), protocol::Dropped{push, true});
+}
+
+void Training::tell_cancelled(WorkerId id) {
+  out_.send(worker_node(id), protocol::Dropped{leases_[id].push(id), true});
+}
+
+// No push of the old groups counts any more. The new groups lease the same samples, and get a new
+// policy. The workers keep their incarnations and their views of the model.
+void Training::regroup() {
+  protocol::Decide decide{.recode = next_group_->coding()};
+  for (WorkerId id{0}; id.value < slots_.size(); ++id.value) {
+    if (slots_[id] == SlotState::Waiting) {
+      slots_.apply(id, SlotEvent::Leave, out_.now());
+      metrics_.policy_sees({out_.now(), sync::Left{id}});
+    }
+    if (slots_[id] == SlotState::Computing) {
+      cancel(id, decide);
+      metrics_.cancelled(id);
+    }
+    if (slots_[id] == SlotState::Cancelled) tell_cancelled(id);
+  }
+  for (const PushId& push : pushes_.ids()) {
+    drop(push, decide);
+    ++metrics_.stats().pushes.dropped;
+    out_.send(worker_node(push.worker), protocol::Dropped{push});
+  }
+  publish(std::move(decide));
+  const std::uint64_t superstep = strategy_.policy().superstep();
+  strategy_.regroup(std::move(next_group_));
+  leases_.recode();
+  feed(sync::Resumed{superstep});
+  for (const WorkerId id : roster_.ready_workers()) {
+    if (slots_[id] == SlotState::Out) enter_policy(id);
+  }
 }
 
 void Training::release(WorkerId id, protocol::Decide& decide) {
@@ -244,6 +285,7 @@ void Training::release(WorkerId id, protocol::Decide& decide) {
   worker.step = worker.next_step;
   const PushId push = worker.push(id);
   costs_.released(push, out_.now());
+  if (regrouping_) regrouping_->released(push);
   pushes_.expect({.id = push,
                   .version = version_,
                   .samples_applied = ledger_.applied_count(),
@@ -264,7 +306,8 @@ protocol::RunProgress Training::progress() const {
 }
 
 void Training::publish(protocol::Decide decide) {
-  if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty()) return;
+  if (decide.updates.empty() && decide.drop.empty() && decide.recipients.empty() && !decide.recode)
+    return;
   decide.progress = progress();
   const protocol::Decide& numbered = log_.publish(std::move(decide));
   for (const protocol::Recipient& each : numbered.recipients) {
@@ -333,9 +376,14 @@ void Training::time_step(const PendingPush& push) {
   const double share = assignment_->share_of(push.id.worker) *
                        static_cast<double>(count_of(push.trained)) /
                        static_cast<double>(assignment_->step_size() * assignment_->batches());
-  if (const auto exchange = costs_.pushed(push.id, share, out_.now()))
-    compression_.exchanged(push.id, *exchange);
+  note_exchange(push.id, costs_.pushed(push.id, share, out_.now()));
   links_.pushed(push.id.worker, push.arrival);
+}
+
+void Training::note_exchange(const PushId& push, std::optional<double> seconds) {
+  if (!seconds) return;
+  compression_.exchanged(push, *seconds);
+  if (regrouping_) regrouping_->speeds().exchanged(push.worker, *seconds, out_.now());
 }
 
 // If no gradient comes any more, the run ends with the model as it is.
@@ -377,8 +425,8 @@ void Training::take(WorkerId id, const protocol::Ask& ask) {
 void Training::take(WorkerId id, const protocol::Progress& progress) {
   const PushId push{id, progress.incarnation, progress.step};
   const Duration pass = duration_of(progress.compute_nanoseconds);
-  if (const auto exchange = costs_.reported(push, pass, progress.gradients))
-    compression_.exchanged(push, *exchange);
+  note_exchange(push, costs_.reported(push, pass, progress.gradients));
+  if (regrouping_ && regrouping_->speeds().reported(push, pass, out_.now())) tell_cancelled(id);
   links_.pulled(id, progress.pull);
 }
 
@@ -387,13 +435,15 @@ void Training::take(WorkerId id, const protocol::Progress& progress) {
 void Training::join(WorkerId id) {
   if (ending_) return;
   leases_[id] = {};
+  if (regrouping_) regrouping_->speeds().forget(id);  // Its rank may have passed to another host.
   links_.joined(id);
   enter_policy(id);
 }
 
 void Training::enter_policy(WorkerId id) {
   if (strategy_.is_spare(id)) {
-    metrics_.stats().workers[id.value].state = WorkerStats::State::Idle;
+    slots_.apply(id, SlotEvent::Leave, out_.now());
+    metrics_.idle(id);
     return;
   }
   slots_.apply(id, SlotEvent::Join, out_.now());
@@ -428,6 +478,7 @@ void Training::take_over(WorkerId id) {
   metrics_.begin_stall(id);
   protocol::Decide decide;
   cancel(id, decide);
+  tell_cancelled(id);
   publish(std::move(decide));
   feed(sync::Left{id});
 }
@@ -513,6 +564,8 @@ void Training::tick(ExitCode failure) {
   }
   if (ending_) return;
   take_over_from_late_workers();
+  if (regrouping_) next_group_ = regrouping_->tick();
+  if (next_group_) regroup();
   for (const auto& [id, since] : std::map(slots_.away())) {
     if (now - since <= options_.timeouts.slot && roster_.machines().is_present(id)) continue;
     slots_.apply(id, SlotEvent::GiveUp, now);  // The lost worker did not come back in time.

@@ -12,6 +12,7 @@
 #include "paceline/parameter_server/coordinator/compression_choice.h"
 #include "paceline/parameter_server/coordinator/evaluations.h"
 #include "paceline/parameter_server/coordinator/gradient_norms.h"
+#include "paceline/parameter_server/coordinator/groups/regrouping.h"
 #include "paceline/parameter_server/coordinator/link_estimates.h"
 #include "paceline/parameter_server/coordinator/membership/quarantine.h"
 #include "paceline/parameter_server/coordinator/membership/step_deadlines.h"
@@ -116,6 +117,8 @@ class Training {
   void note_contributions(const sync::Decision& decision);
   void drop(const PushId& push, protocol::Decide& decide);
   void cancel(WorkerId worker, protocol::Decide& decide);
+  void tell_cancelled(WorkerId worker);
+  void regroup();
   void release(WorkerId worker, protocol::Decide& decide);
   void send_lease(WorkerId worker);
   void ask_evaluation(protocol::Decide& decide, bool is_last);
@@ -128,6 +131,7 @@ class Training {
   void recall_drained();
   void dismiss(WorkerId worker);
   void time_step(const PendingPush& push);
+  void note_exchange(const PushId& push, std::optional<double> seconds);
   void note_empty(const PushId& push);
   void watch_the_quarantine(ExitCode failure);
 
@@ -155,8 +159,10 @@ class Training {
   StepCosts costs_{metrics_.stats()};
   LinkEstimates links_{roster_.machines(), metrics_.stats()};
   RejoinWait rejoin_{options_.timeouts, roster_.machines()};
+  std::optional<Regrouping> regrouping_;  // With partitioned data.
 
-  std::deque<Event> events_;  // The first one is being decided.
+  std::unique_ptr<CodeGroup> next_group_;  // Set between an update and the change of the groups.
+  std::deque<Event> events_;               // The first one is being decided.
   std::map<WorkerId, Time>
       leaving_;  // Workers that have said goodbye, and whose last push the servers hold.
   EmptyPushes empty_;

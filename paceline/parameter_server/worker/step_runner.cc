@@ -7,7 +7,7 @@ namespace paceline::core::ps {
 void StepRunner::take(const protocol::Lease& lease) {
   // A lease may overtake the cancellation of the step before it.
   if (lease.step == next_step_ || lease.step == next_step_ + 1) {
-    leased_[lease.step] = {lease.batch, lease.partitions};
+    leased_[lease.step] = {lease.batch, lease.partitions, lease.coding};
   }
   if (lease.samples.first < confirmed_) return;  // A newer lease has overtaken it.
   confirmed_ = lease.samples.first;
@@ -22,17 +22,18 @@ void StepRunner::take(const protocol::Lease& lease) {
 std::optional<Compute> StepRunner::begin() {
   const auto leased = leased_.find(next_step_);
   if (leased == leased_.end()) return std::nullopt;
-  const Size size = leased->second;
-  const protocol::Range range = batch_at(stream_, used_, size.batch * size.partitions);
+  const Terms terms = leased->second;
+  const protocol::Range range = batch_at(stream_, used_, terms.batch * terms.partitions);
   if (range.count == 0) return std::nullopt;
 
   leased_.erase(leased);
   drop_before(stream_, used_);
   used_ += range.count;
   last_count_ = range.count;
+  coding_ = terms.coding;
   is_in_flight_ = true;
   return Compute{
-      .step = next_step_++, .begin = range.begin, .count = range.count, .batch = size.batch};
+      .step = next_step_++, .begin = range.begin, .count = range.count, .batch = terms.batch};
 }
 
 StepRunner::Cancelled StepRunner::cancel(Step step) {

@@ -19,6 +19,8 @@ class StepRunner {
   void take(const protocol::Lease& lease);
   // Begins next_step(). Null: its lease is missing. The caller adds the encoder and the parameters.
   std::optional<Compute> begin();
+  // Returns Lease::coding of the step that began last.
+  const std::optional<protocol::Coding>& coding() const { return coding_; }
   enum class Cancelled : std::uint8_t { Nothing, NextStep, LastStep };
   Cancelled cancel(Step step);
 
@@ -34,15 +36,17 @@ class StepRunner {
   protocol::InFlight in_flight() const;
 
  private:
-  struct Size {
+  struct Terms {
     std::uint64_t batch = 1;
     std::uint32_t partitions = 1;
+    std::optional<protocol::Coding> coding = {};
   };
 
   Incarnation incarnation_;
-  std::map<Step, Size> leased_;  // Steps that have not begun. There are at most two.
+  std::map<Step, Terms> leased_;  // Steps that have not begun. There are at most two.
   Step next_step_ = 0;
   std::uint64_t last_count_ = 0;
+  std::optional<protocol::Coding> coding_;
   bool is_in_flight_ = false;  // The run may still apply the step that began last.
 
   protocol::SampleStream stream_;  // Samples from the step that began last on.

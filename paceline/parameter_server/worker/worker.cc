@@ -145,20 +145,21 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
 
 Status Worker::begin_stay(const protocol::Welcome& welcome) {
   if (auto ok = check_shards(welcome.shards, options_.trainer.parameter_count()); !ok) return ok;
-  auto encoder = make_gradient_encoder({.worker = options_.id,
-                                        .seed = welcome.seed,
-                                        .shards = welcome.shards,
-                                        .tensors = options_.trainer.tensors,
-                                        .coding = welcome.coding,
-                                        .pool = &pool_,
-                                        .partition_sizes = options_.trainer.partitions.sizes},
-                                       options_.codes);
+  EncoderOptions encoding{.worker = options_.id,
+                          .seed = welcome.seed,
+                          .shards = welcome.shards,
+                          .tensors = options_.trainer.tensors,
+                          .coding = welcome.coding,
+                          .pool = &pool_,
+                          .partition_sizes = options_.trainer.partitions.sizes};
+  auto encoder = make_gradient_encoder(encoding, options_.codes);
   if (!encoder) return paceline::fail(encoder.error());
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
   backoff_.reset(out_.now());
   links_.connect(welcome.shards, out_);
   script_.use_servers(welcome.shards);
-  stay_.emplace(Stay{welcome.incarnation, std::move(*encoder), StepRunner(welcome.incarnation),
+  stay_.emplace(Stay{welcome.incarnation, std::move(encoding), std::move(*encoder),
+                     StepRunner(welcome.incarnation),
                      ShardClient(out_, links_, welcome.incarnation, welcome.shards),
                      PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
   return {};
@@ -229,6 +230,7 @@ void Worker::compute_next() {
   if (leaving_ || !stay_->shards.has_parameters()) return;
   std::optional<Compute> compute = stay_->steps.begin();
   if (!compute) return;
+  if (const Status ok = follow_code(); !ok) return fail(ExitCode::Bug, to_string(ok.error()));
   compute->encoder = stay_->encoder;
   compute->gradients = stay_->gradients = stay_->encoder->gradients(compute->count, compute->batch);
   compute->share = stay_->encoder->share();
@@ -236,6 +238,17 @@ void Worker::compute_next() {
   compute->exact_parameters = stay_->pulls.take_exact();
   slot_.begin_batch(*compute, out_.now());
   out_.emit(std::move(*compute));
+}
+
+// On partitioned data, the step that has just begun may be the first one of new groups.
+Status Worker::follow_code() {
+  const std::optional<protocol::Coding>& coding = stay_->steps.coding();
+  if (!coding || *coding == stay_->encoding.coding) return {};
+  stay_->encoding.coding = *coding;
+  auto encoder = make_gradient_encoder(stay_->encoding, options_.codes);
+  if (!encoder) return paceline::fail(encoder.error());
+  stay_->encoder = std::move(*encoder);
+  return {};
 }
 
 void Worker::on(const GradientComputed& computed) {

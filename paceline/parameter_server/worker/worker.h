@@ -69,6 +69,7 @@ class Worker {
   // All that belongs to one incarnation.
   struct Stay {
     Incarnation incarnation = 0;
+    EncoderOptions encoding;
     std::shared_ptr<GradientEncoder> encoder;
     StepRunner steps;
     ShardClient shards;
@@ -127,6 +128,7 @@ class Worker {
 
   Received decoded(Received received) const;
   void compute_next();
+  Status follow_code();
   void finish_batch();
   std::optional<Step> awaited_step() const;
   void tick();

@@ -67,6 +67,7 @@ void Audit::expect_policy(const std::string& spec) { sync_.emplace(spec, code_of
 std::string Audit::see_coordinator(bool has_new_servers, Fallback fallback) {
   if (hosts_.is_forked()) return {};
   updates_.taken_over();
+  newest_decision_ = 0;
   fallback_ = fallback;
   if (!has_new_servers) return {};
   const core::Checkpoint* const model = fallback.model.get();
@@ -197,6 +198,10 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
       });
       if (lives && !updates_.dropped().contains(push)) untold_.try_emplace(push, world_.now());
     }
+    if (node == kCoordinator && decide->number > newest_decision_) {
+      newest_decision_ = decide->number;
+      if (decide->recode) follow_regrouping(*decide->recode);
+    }
     if (std::string wrong = check_garbage(*decide); !wrong.empty()) return wrong;
     return updates_.decide(*decide);
   } else if (const auto* welcome = std::get_if<protocol::Welcome>(&send.message)) {
@@ -227,6 +232,14 @@ void Audit::follow_code(const protocol::Coding& coding) {
   if (coding.spec.empty() || std::exchange(coding_, coding) == coding) return;
   updates_.recode(code_of(coding));
   if (sync_) sync_->recode(code_of(coding));
+}
+
+// New groups of partitioned data have a new policy, which no worker has joined yet.
+void Audit::follow_regrouping(const protocol::Coding& coding) {
+  if (coding.partitions.empty()) return;
+  if (coding != coding_) balance_.see_regrouping(world_.now());
+  follow_code(coding);
+  if (sync_) expect_policy("bsp");
 }
 
 // The first gradient that a coordinator applies has nothing to be compared with.
@@ -273,6 +286,7 @@ std::string Audit::see_decision(const std::string& text) {
 std::string Audit::check_progress(const core::ps::Coordinator& coordinator, Pid coordinator_pid,
                                   std::optional<Time> ended) {
   const Time now = world_.now();
+  balance_.see_version(coordinator.stats().version, now);
   if (ended) {
     // A host that has missed the end waits for a majority.
     const Duration waits = scenario_.hosts.empty() ? Duration{} : scenario_.agent.minority_timeout;
@@ -363,6 +377,9 @@ std::string Audit::check_end(const core::ps::Coordinator& coordinator,
   if (hosts_.is_forked()) return {};
   if (std::string wrong = updates_.at_end(coordinator.stats(), result.parameters); !wrong.empty())
     return wrong;
+  if (scenario_.balance) {
+    if (std::string wrong = balance_.check_end(*scenario_.balance); !wrong.empty()) return wrong;
+  }
   const bool all_applied =
       coordinator.training() != nullptr && coordinator.training()->ledger().is_done();
   if (all_applied && coordinator.training()->undecided() != 0) {

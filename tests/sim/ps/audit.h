@@ -14,6 +14,7 @@
 #include "paceline/sim/simulate.h"
 #include "paceline/sim/world.h"
 #include "tests/sim/host_checker.h"
+#include "tests/sim/ps/balance_checker.h"
 #include "tests/sim/ps/checkers.h"
 #include "tests/sim/ps/script.h"
 
@@ -69,12 +70,14 @@ class Audit {
                              std::optional<Time> ended);
   std::string check_end(const core::ps::Coordinator& coordinator, const SimResult& result) const;
   std::uint64_t final_hash();
+  std::size_t regroupings() const { return balance_.regroupings(); }
 
  private:
   bool is_current(const TestProcess& server) const;
   bool is_server_healthy(const core::agent::ClusterMap& map, std::uint32_t shard) const;
   std::string follow_fallback(const protocol::Message& message);
   void follow_code(const protocol::Coding& coding);
+  void follow_regrouping(const protocol::Coding& coding);
   std::string check_garbage(const protocol::Decide& decide);
   void told(const TestProcess& process, Incarnation incarnation);
   void fold(std::uint64_t word) { hash_ = (hash_ ^ word) * 0x100000001b3U; }
@@ -89,9 +92,11 @@ class Audit {
   // A leader that has given up healthy servers. Its checkpoint is now
   // the only copy.
   std::optional<Site> keeper_;
-  protocol::Coding coding_;           // The code that the coordinator has given to its workers.
-  std::optional<Fallback> fallback_;  // The coordinator may still find that the servers need it.
+  protocol::Coding coding_;            // The code that the coordinator has given to its workers.
+  std::optional<Fallback> fallback_;   // The coordinator may still find that the servers need it.
+  std::uint64_t newest_decision_ = 0;  // That the present coordinator has sent.
   std::optional<SyncChecker> sync_;
+  BalanceChecker balance_;
   UpdateChecker updates_;
   std::map<PushId, Time> untold_;  // Dropped pushes whose workers do not know yet.
   // The in-flight steps of each Join, by worker and attempt.

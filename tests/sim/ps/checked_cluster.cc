@@ -45,6 +45,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       if (result_.failure.empty()) fail(audit_.check_end(coordinator(), result_));
     }
     sum_up_run();
+    result_.regroupings = audit_.regroupings();
     result_.hash = audit_.final_hash();
   }
 

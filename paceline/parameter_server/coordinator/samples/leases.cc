@@ -20,7 +20,14 @@ protocol::Lease Leases::message_for(WorkerId id) const {
           .batch = assignment_.step_size() / partitions,
           .partitions = partitions,
           .samples = worker.samples.stream(),
-          .more = assignment_.has_more_for(id)};
+          .more = assignment_.has_more_for(id),
+          .coding = is_recoded_ && !worker.knows_code ? std::optional(strategy_.group()->coding())
+                                                      : std::nullopt};
+}
+
+void Leases::recode() {
+  is_recoded_ = true;
+  for (WorkerLease& worker : workers_) worker.knows_code = false;
 }
 
 // One sample is enough for a step.
@@ -37,6 +44,7 @@ bool Leases::supply(WorkerId id) {
 void Leases::take_pushed(PendingPush& push, const protocol::Held& held) {
   WorkerLease& worker = (*this)[push.id.worker];
   ++worker.next_step;
+  worker.knows_code = true;
   push.norm = held.norm;
   push.reduction = held.reduction;
   push.trained = worker.samples.take(held.samples);

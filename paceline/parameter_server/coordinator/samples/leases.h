@@ -25,6 +25,9 @@ class Leases {
   WorkerLease& operator[](WorkerId worker) { return workers_[worker.value]; }
   protocol::Lease message_for(WorkerId worker) const;
 
+  // The run has new groups. Each worker's leases name the code until it has pushed under it.
+  void recode();
+
   // Leases the samples that the worker lacks. False: it has none.
   bool supply(WorkerId worker);
   // Moves the samples that a complete push names from its worker's stream into the push.
@@ -37,6 +40,7 @@ class Leases {
   const Roster& roster_;
   Assignment& assignment_;
   std::vector<WorkerLease> workers_;
+  bool is_recoded_ = false;
 };
 
 }  // namespace paceline::core::ps
