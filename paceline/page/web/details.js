@@ -71,7 +71,9 @@ function codeOf(run, isCompared) {
     ["Gradient", (layer) => bytesText(4 * layer.shape[0] * layer.shape[1])],
     ["Bytes sent", (layer) => bytesText(layer.bytes)],
   ];
-  return isNumber(saved) && pushed > 0 && [
+  // Partitioned data always runs as a code, which is not meant to save traffic.
+  const isNews = saved > 0 || layers.length > 0 || listOf(run.status.partitions).length === 0;
+  return isNumber(saved) && pushed > 0 && isNews && [
     isCompared && el("h3", runName(run)),
     el("p", `The workers have pushed ${bytesText(pushed)} and pulled ${bytesText(pulled)}. That saves ${saved > 0 ? bytesText(saved) : "nothing"} of ${bytesText(pushed + pulled + saved)} in both directions.`),
     layers.length > 0 && tableOf(columns, layers),
@@ -91,7 +93,7 @@ function partitionsOf(run, isCompared) {
   const columns = [
     ["Partitions", (row) => named(row.slice(0, PARTITIONS_NAMED).map(({ name }) => name), row.length)],
     ["Samples", (row) => countText(sum(row.map(({ samples }) => samples)))],
-    ["Living copies", ([{ copies }]) => (copies > 0 ? countText(copies) : "none")],
+    ["Living copies", ([{ copies, max_copies: max }]) => el(`span.state.${copies === 0 ? "bad" : copies === 1 && max > 1 ? "warn" : "good"}`, copies > 0 ? countText(copies) : "none")],
     ["Held by", ([{ hosts, copies }]) => named(listOf(hosts), copies)],
     ["Computed by", ([{ computed_by: computing, copies }]) => named(listOf(computing)) + (listOf(computing).length === HOSTS_LISTED && copies > HOSTS_LISTED ? ", …" : "")],
   ];

@@ -78,7 +78,7 @@ function runSummary(run, page) {
   return el("div.card.hero",
     el("div.head", el(`h1.state.${tone}`, state), !reason && chips, el("span.note", subtitle(run)), isCalm && el("span.calm", "✓ No alerts")),
     el("div.figures",
-      isNumber(speedup) || !hasEnded
+      isNumber(speedup) || (!hasEnded && listOf(run.status.partitions).length === 0)
         ? figure(!learnsAsAlone && isNumber(speedup) ? "Speed-up, at most" : "Speed-up",
           isNumber(speedup) ? `${speedup.toFixed(2)}×` : MISSING, "estimated, vs. the fastest machine alone")
         : figure("Waiting", percentText(waiting), "of all workers' time"),

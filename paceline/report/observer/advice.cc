@@ -41,6 +41,10 @@ std::string advice_on_waiting(const Json& status) {
     all += seconds_in(worker, "waiting");
     if (field(worker, "idle") == true) idle += seconds_in(worker, "waiting");
   }
+  const double waited =
+      number(field(status, "time"), "waiting").value_or(0) * number(status, "seconds").value_or(0);
+  if (number(status, "partition_wait_seconds") > waited / 2)
+    return ", mostly because some partition had no host: more copies make that less likely";
   const std::string reason = text(status, "reason");
   if (const auto hint = reason.find(core::lockstep::kWholeBatchHint); hint != std::string::npos)
     return cat(", because the batch cannot be divided. ", reason.substr(hint));

@@ -351,6 +351,7 @@ Json Observer::status_of(Time now, double seconds, const core::RunStats& stats,
   status["batching"] = field(start, "batching");
   status["workers"] = workers_json(now, stats, batch_samples, hosts);
   status["partitions"] = partitions_.to_json(stats, field(status, "workers"));
+  status["partition_wait_seconds"] = partitions_.waited_seconds();
   add_speed(status, stats, batch_samples);
   status["time"] = time_json(stats);
   status["advice"] = or_null(advice(status, settings_of(stats)));

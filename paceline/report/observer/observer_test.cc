@@ -486,6 +486,7 @@ TEST_F(PartitionedObserverTest, ARunThatWaitsForAPartitionShowsNoSpeed) {
   pass(1s);
   EXPECT_EQ(status("phase"), "training");
   EXPECT_EQ(status("samples_per_second"), 10);
+  EXPECT_EQ(status("partition_wait_seconds"), 4);
   EXPECT_THAT(active(), IsEmpty());
 }
 
@@ -496,6 +497,9 @@ TEST(AdviceTest, NamesTheLargestLossAndAnOptionThatFits) {
                 {"machine": "laptop", "seconds": {"computing": 54, "sending": 6}}]})");
   EXPECT_THAT(advice(status, {}),
               HasSubstr("wait 30% of the time, mostly for laptop: with `--sync elastic_bsp`"));
+  status["partition_wait_seconds"] = 15;
+  EXPECT_THAT(advice(status, {}), HasSubstr("some partition had no host"));
+  status["partition_wait_seconds"] = 0;
   status["workers"][0]["idle"] = true;
   EXPECT_THAT(advice(status, {}), HasSubstr("are idle"));
   status["time"] = {{"computing", 0.4}, {"sending", 0.6}};

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <string>
+#include <utility>
 
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
@@ -24,7 +25,8 @@ bool waits_for_partitions(const core::RunStats& stats) {
          std::ranges::count(stats.partitions, 0U, &core::PartitionStats::copies) > 0;
 }
 
-PartitionStatus::PartitionStatus(const Json& before) {
+PartitionStatus::PartitionStatus(const Json& before)
+    : waited_seconds_(number(before, "partition_wait_seconds").value_or(0)) {
   for (const Json& partition : list(before, "partitions"))
     max_copies_.push_back(whole_number<std::uint32_t>(partition, "max_copies"));
 }
@@ -40,7 +42,9 @@ void PartitionStatus::watch(double seconds, const core::RunStats& stats, AlertLo
     if (partition.copies == 0) missing.push_back(shown_name(partition));
     if (partition.copies == 1 && max_copies_[p] > 1) last_copies.push_back(shown_name(partition));
   }
+  const double last_frame = std::exchange(watched_at_, seconds).value_or(seconds);
   if (waits_for_partitions(stats)) {
+    waited_seconds_ += std::max(0.0, seconds - last_frame);
     alerts.raise({.kind = "partition",
                   .text = cat("no host of the run holds ", core::name_partitions(missing)),
                   .fix = "The run waits for a host with that data. Start `paceline join` there",

@@ -23,8 +23,11 @@ class PartitionStatus {
   void watch(double seconds, const core::RunStats& stats, AlertLog& alerts);
   // `workers` is that list of the status. It names the hosts.
   Json to_json(const core::RunStats& stats, const Json& workers) const;
+  double waited_seconds() const { return waited_seconds_; }  // Total over all coordinators.
 
  private:
+  double waited_seconds_;
+  std::optional<double> watched_at_;       // Time of the last frame.
   std::vector<std::uint32_t> max_copies_;  // [partitions]
   std::optional<double> trains_since_;     // Time of this coordinator's first frame of training.
 };
