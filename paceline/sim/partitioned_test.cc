@@ -86,6 +86,16 @@ TEST(PartitionedData, TheStatisticsSayWhoHoldsAndWhoComputesEachPartition) {
   EXPECT_THAT(fourth.computed_by, ::testing::ElementsAre(third.holders.at(1)));
 }
 
+TEST(PartitionedData, AWorkersShareOfTheSamplesIsThatOfItsPartitions) {
+  TestScenario scenario = six_hosts();
+  scenario.partition_sizes = {30, 20, 20, 5, 1, 24};
+  const core::RunStats stats = run_well(scenario).stats;
+  const std::uint64_t first_group =
+      stats.workers[0].applied.samples + stats.workers[1].applied.samples;
+  EXPECT_NEAR(static_cast<double>(first_group) / static_cast<double>(stats.samples.applied), 0.5,
+              0.02);
+}
+
 TEST(PartitionedData, AGroupSpansHostsThatHaveSeveralWorkers) {
   TestScenario scenario = six_hosts();
   for (HostSpec& host : scenario.hosts) host.workers = 2;

@@ -293,9 +293,10 @@ class OneBatchAtATime final : public EqualParts {
 // The samples of a superstep are leased together, to all workers, and are applied together.
 class SharedSuperstep : public Assignment {
  public:
-  SharedSuperstep(std::uint64_t batch_size, std::uint32_t partitions, std::uint64_t size,
-                  Ledger& ledger, std::optional<Batch> superstep)
-      : batch_size_(batch_size),
+  SharedSuperstep(const Strategy& strategy, std::uint64_t batch_size, std::uint32_t partitions,
+                  std::uint64_t size, Ledger& ledger, std::optional<Batch> superstep)
+      : strategy_(strategy),
+        batch_size_(batch_size),
         partitions_(partitions),
         size_(size),
         ledger_(ledger),
@@ -323,14 +324,36 @@ class SharedSuperstep : public Assignment {
   Settlement settle(std::span<const PendingPush> pushes) override {
     const Batch batch = *std::exchange(superstep_, std::nullopt);
     ledger_.applied(batch);
+    std::vector<double> until;  // [pushes] Sum of the credits up to each one.
+    for (const PendingPush& push : pushes)
+      until.push_back((until.empty() ? 0 : until.back()) + credit_of(push, pushes));
     Settlement settlement;
+    std::uint64_t given = 0;
     for (std::size_t i = 0; i < pushes.size(); ++i) {
-      settlement.applied.push_back({pushes[i].id.worker, (batch.count + i) / pushes.size()});
+      const auto end = static_cast<std::uint64_t>(
+          std::llround(static_cast<double>(batch.count) * until[i] / until.back()));
+      settlement.applied.push_back({pushes[i].id.worker, end - given});
+      given = end;
     }
     return settlement;
   }
 
+ protected:
+  const Strategy& strategy_;
+
  private:
+  // With partitioned data, the pushes of a group divide the samples of its partitions.
+  double credit_of(const PendingPush& push, std::span<const PendingPush> pushes) const {
+    const auto partitions = strategy_.partitions_of(push.id.worker);
+    const std::vector<std::uint64_t>& sizes = strategy_.holders().sizes();
+    if (partitions.empty() || partitions.back() >= sizes.size()) return 1;
+    const auto is_in_group = [&](const PendingPush& other) {
+      return std::ranges::equal(strategy_.partitions_of(other.id.worker), partitions);
+    };
+    return core::share_of(partitions, sizes) /
+           static_cast<double>(std::ranges::count_if(pushes, is_in_group));
+  }
+
   std::uint64_t batch_size_;
   std::uint32_t partitions_;
   std::uint64_t
@@ -346,7 +369,7 @@ class GroupMeans final : public SharedSuperstep {
  public:
   GroupMeans(const Strategy& strategy, std::uint64_t positions, Ledger& ledger,
              std::optional<Batch> superstep)
-      : SharedSuperstep(positions, 1, positions, ledger, superstep), strategy_(strategy) {}
+      : SharedSuperstep(strategy, positions, 1, positions, ledger, superstep) {}
 
   double share_of(WorkerId worker) const override {
     return core::share_of(strategy_.partitions_of(worker), strategy_.holders().sizes());
@@ -367,9 +390,6 @@ class GroupMeans final : public SharedSuperstep {
     }
     return weights;
   }
-
- private:
-  const Strategy& strategy_;
 };
 
 }  // namespace
@@ -384,8 +404,8 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
       return std::make_unique<GroupMeans>(strategy, split.positions, ledger, superstep);
     const std::uint64_t size =
         split.is_split() ? split.partition_size(code->partitions()) : options.batch_size;
-    return std::make_unique<SharedSuperstep>(size, code->partitions(), roster.superstep_size(),
-                                             ledger, superstep);
+    return std::make_unique<SharedSuperstep>(strategy, size, code->partitions(),
+                                             roster.superstep_size(), ledger, superstep);
   }
   const bool is_script = options.stream_unit == StreamUnit::Batches;
   if (is_script && strategy.policy().is_asynchronous())
