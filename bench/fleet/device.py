@@ -19,8 +19,9 @@ LOAD_PERIOD_SECONDS, LOAD_PROBABILITY, LOAD_SLOWDOWN = 3, 0.25, 3
 
 
 class PacedDevice:
-    def __init__(self, cell: Cell, host: int, start: float) -> None:
+    def __init__(self, cell: Cell, host: int, start: float, global_batch: int = BATCH) -> None:
         self._cell = cell
+        self._global_batch = global_batch
         self._host = host
         self._start = start
         self._deadline = start
@@ -31,7 +32,7 @@ class PacedDevice:
     def seconds_for(self, samples: int) -> float:
         """Returns the time of a forward and a backward pass under the current load."""
         cell = self._cell
-        batches = cell.fixed_cost + (1 - cell.fixed_cost) * samples / BATCH
+        batches = cell.fixed_cost + (1 - cell.fixed_cost) * samples / self._global_batch
         return batches * cell.batch_ms / 1000 * cell.slowdowns[self._host] * self._load()
 
     def attach(self, layers: nn.ModuleList) -> None:

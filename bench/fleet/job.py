@@ -68,6 +68,12 @@ def load_texts(cell: Cell) -> tuple[torch.Tensor, torch.Tensor]:
     return held_out, training
 
 
+def keep_freed_memory() -> None:
+    """The allocator of a GPU does that too. Fresh pages make timings noisy."""
+    ctypes.CDLL(None).mallopt(M_TRIM_THRESHOLD, 2**31 - 1)
+    ctypes.CDLL(None).mallopt(M_MMAP_MAX, 0)
+
+
 def wait_for_start(args: argparse.Namespace) -> float:
     """Returns the time at which all hosts began. No host's imports compete with another host's steps."""
     (args.folder / f"ready-{args.host}").touch()
@@ -112,9 +118,7 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> None:
     args = parse_arguments()
     cell = args.cell
-    # The allocator keeps freed memory, as that of a GPU does. Fresh pages make timings noisy.
-    ctypes.CDLL(None).mallopt(M_TRIM_THRESHOLD, 2**31 - 1)
-    ctypes.CDLL(None).mallopt(M_MMAP_MAX, 0)
+    keep_freed_memory()
     torch.manual_seed(args.seed)
     held_out, training = load_texts(cell)
     model = network = Transformer(cell.width, cell.context, cell.layers)

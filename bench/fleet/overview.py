@@ -58,7 +58,7 @@ def repetitions(results: Results) -> str:
 
 def summary(results: Results) -> str:
     head = ["situation", "Paceline's best command", "speed-up", "DDP's best speed-up"]
-    lines = [summary_line(row, results) for row in ROWS.values()]
+    lines = [summary_line(job, results) for row in ROWS.values() for job in row.jobs]
     return f"{live.table(head, lines)}\n\n{repetitions(results)}"
 
 
@@ -81,7 +81,9 @@ def tables(results: Results) -> str:
 
 
 def table(row: Row, results: Results) -> str:
-    cells = {"one machine": row.alone} | row.methods
+    cells: dict[str, Cell] = {}
+    for job in row.jobs:
+        cells |= {"script, one machine" if job.alone.script else "one machine": job.alone} | job.methods
     fields = [field for field in OPTIONAL_COLUMNS if any(results.values(cell, field) for cell in cells.values())]
     lines = [
         [

@@ -141,6 +141,14 @@ def test_no_shares_are_faster_than_the_hand_tuned_ones(load, name):
     assert seconds[tuple(map(int, cell.options.split()[1:]))] == pytest.approx(min(seconds.values()))
 
 
+def test_the_ranks_of_ddp_train_equal_parts_of_the_partitioned_batches(load):
+    job, size, steps = load("partitioned_job"), 9000, 40
+    ranks = [job.batches_of_rank(size, steps, rank) for rank in range(6)]
+    for batch, *parts in zip(job.batches_of_run(size, steps), *ranks, strict=True):
+        assert [len(part) for part in parts] == [32] * 6  # DDP gives each rank the same weight.
+        assert sorted(rank * size + index for rank, part in enumerate(parts) for index in part) == sorted(batch)
+
+
 def test_every_cell_has_run(load):
     rows, runs = load("rows"), load("results").Results.load().runs
     missing = [cell.key for cell in rows.cells_of(list(rows.ROWS.values())) if cell.key not in runs]
