@@ -95,6 +95,19 @@ def test_each_step_is_that_of_one_machine(tmp_path, workers, names, options):
     assert summary["batches"] == 24 // accumulation
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("method", [["--sync", "bsp"], ["--code", "frc:s=1"]], ids=["bsp", "frc"])
+def test_the_steps_stay_the_same_when_fast_scripts_take_over_partitions(tmp_path, method):
+    """The main script is slow, and begins with the largest partition."""
+    (tmp_path / "train.py").write_text(script(list(SIZES), epochs=4))
+    options = ["-np", 4, *method, "--step-floor-ms", "900,60,900,60"]
+    done = run_script("train.py", options=options, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert check_weights(tmp_path / "runs/latest")["batches"] == 48
+    logs = "".join(path.read_text() for path in (tmp_path / "runs/latest/logs").glob("coordinator*"))
+    assert "a step should take" in logs
+
+
 class PrivateRun(OpenRun):
     """Each host gets the names of its partitions in a variable."""
 
