@@ -246,6 +246,11 @@ void each_key(C& config, const Visit& visit) {
   visit(
       Key{"cluster.min_machines", "Number of machines that the first step waits for.", {1, 65'536}},
       cluster.min_machines);
+  visit(Key{"cluster.data_machines",
+            "Number of machines whose partitions make up a script's training set, if that is more "
+            "than cluster.min_machines. With `--on` the default counts all hosts.",
+            {1, 65'536}},
+        cluster.data_machines);
   visit(Key{"cluster.join_timeout",
             "Seconds that machines wait for each other before the run begins, and that a run waits "
             "for a partition that no host holds.",
@@ -303,7 +308,8 @@ void each_key(C& config, const Visit& visit) {
             "`both`: both do, and later keep the model that has trained more."},
         cluster.two_hosts);
   visit(Key{"cluster.minority_timeout",
-            "Seconds that a machine waits for a majority. Then it keeps its model and exits.",
+            "Seconds that a machine waits for a majority, with partitioned data at most "
+            "cluster.join_timeout. Then it keeps its model and exits.",
             {0, 1e6}},
         cluster.minority_timeout);
   visit(Key{"cluster.token_lifetime",

@@ -684,6 +684,7 @@ core::ps::CoordinatorOptions coordinator_options(const RunSpec& config) {
   options.evaluation.target_accuracy = config.train.target_accuracy;
   options.evaluation.stop_at_target = config.train.stop_at_target;
   options.evaluation.patience = config.train.patience;
+  options.data_machines = cluster.data_machines;
   options.quorum = {cluster.min_machines, from_seconds(cluster.join_timeout),
                     std::chrono::seconds(15)};
   options.timeouts.start = from_seconds(cluster.start_timeout);

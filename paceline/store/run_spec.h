@@ -151,6 +151,7 @@ struct RunSpec {
     std::uint32_t server_hosts = 1;
     std::vector<double> step_floor_ms;  // [workers]
     std::uint32_t min_machines = 1;
+    std::uint32_t data_machines = 1;
     std::string accept_difference;  // Topics, separated by commas.
     Trust trust = Trust::All;
     TwoHosts two_hosts = TwoHosts::Both;

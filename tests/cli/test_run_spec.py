@@ -24,7 +24,7 @@ SETTINGS = {
     "cluster.give_up_after": 23, "cluster.server_timeout": 24, "cluster.minority_timeout": 25, "cluster.restarts": 0,
     "cluster.join_timeout": 32, "cluster.accept_difference": "data", "run.id": "mine",
     "cluster.election_timeout": 4, "cluster.trust": "owner", "cluster.two_hosts": "first",
-    "cluster.token_lifetime": 3600,
+    "cluster.token_lifetime": 3600, "cluster.data_machines": 2,
     "cluster.rejoin_timeout": 26, "cluster.main_first": True, "cluster.torchrun_env": True,
 }  # fmt: skip
 LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": "bf16", "sync.take_over": False}

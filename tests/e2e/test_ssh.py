@@ -436,10 +436,13 @@ def run_shell(host, project, run, before, after=""):
 
 
 def test_downloads_stay_and_outputs_leave(project, tmp_path):
-    download = "[ -e data/a ] || { mkdir data; echo >>~/downloads; touch data/a; truncate -s 1G large; }"
+    download = "[ -e data/a ] || { mkdir -p data; echo >>~/downloads; touch data/a; truncate -s 1G large; }"
     (project / "data").mkdir()
     (project / "data/a").touch()
-    (project / ".pacelineignore").write_text("data")
+    (project / "runs/0").mkdir(parents=True)  # The script has written data/a here too, in that run.
+    for name, time in {"runs/0/config.toml": 1, "data/a": 2, "runs/0/summary.json": 3}.items():
+        (project / name).touch()
+        os.utime(project / name, (time, time))
     host, results = Host("box", tmp_path), []
     with host.connected():
         for run in "123":
@@ -456,7 +459,7 @@ def test_downloads_stay_and_outputs_leave(project, tmp_path):
         assert results == [{"a", "settings", "model"}, {"settings", "model"}, {"settings", "model"}]
         assert (tmp_path / "the home/downloads").read_text() == "\n"
         (project / "data/a").unlink()
-        run_shell(host, project, "4", "[ ! -e data -a -e large ]")
+        run_shell(host, project, "4", "[ ! -e data/a -a -e large ]")
 
 
 def test_a_hosts_own_data_is_linked_and_never_overwritten(project, tmp_path):
@@ -472,6 +475,69 @@ def test_a_hosts_own_data_is_linked_and_never_overwritten(project, tmp_path):
         with pytest.raises(HostError, match="cannot read /absent"):
             run_shell(host, project, "5", "true")
     assert (tmp_path / "the home/big/a").read_text() == "host"
+
+
+@pytest.mark.parametrize("rule", ["mine", "mine/*", "*.txt"])
+def test_a_hosts_ignored_data_is_never_sent_replaced_moved_or_deleted(project, tmp_path, rule):
+    def write(folder, text, *names):
+        for name in names:
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+
+    write(project, "of the first machine", "mine/a.txt", "linked/a.txt")
+    write(project, f"{rule}\n{rule.replace('mine', 'linked')}\nout\ncache\nit*", ".pacelineignore")
+    write(tmp_path / "disk", "private", "a.txt")
+    host = Host("box", tmp_path)
+    with host.connected():
+        # The first launch fails for lack of the data. The user brings it before anything has cleaned up.
+        workspace = Workspace(host, "key", "1")
+        workspace.update(Files(project, project / "runs"))
+        workspace.join(["false"], [], "", {})
+        list(workspace.follow(0))
+        place, copy = pathlib.Path(workspace.path), pathlib.Path(workspace.folder)
+        write(copy, "private", "mine/a.txt")
+        (copy / "mine/empty class").mkdir()
+        write(copy, "private", "it's [$(odd)] @*.txt")
+        shutil.rmtree(copy / "linked", ignore_errors=True)
+        (copy / "linked").symlink_to(tmp_path / "disk")
+
+        prepares = "grep private mine/a.txt linked/a.txt; mkdir -p cache; cp mine/a.txt cache/tokens"
+        grows = "echo private >>mine/a.txt; cp mine/a.txt mine/b.txt; mkdir -p out; echo trained >out/model"
+        for run in "23":
+            run_shell(host, project, run, prepares, grows)
+            write(project, run, "mine/a.txt")
+        assert {path.read_text() for path in place.glob("results/*/files/**/*") if path.is_file()} == {"trained\n"}
+        os.utime(place, (1, 1))
+        Workspace(host, "other", "4").prune_cache()
+    assert sorted(os.listdir(copy / "mine")) == ["a.txt", "b.txt", "empty class"]
+    assert (copy / "mine/a.txt").read_text() == "privateprivate\nprivate\n"
+    assert (copy / "linked/a.txt").read_text() == "private" and not (copy / "train.py").exists()
+
+
+PARTITIONED = """
+import pathlib, sys, torch, paceline
+
+data = paceline.partitioned(torch.ones(int(pathlib.Path("mine/size").read_text()), 4))
+print("the set has", len(data), "samples", file=sys.stderr)
+model = torch.nn.Linear(4, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
+model, optimizer, loader = paceline.prepare(model, optimizer, torch.utils.data.DataLoader(data, batch_size=8))
+for batch in loader:
+    optimizer.zero_grad()
+    model(batch).square().mean().backward()
+    optimizer.step()
+"""
+
+
+def test_all_hosts_define_a_scripts_partitioned_set(project, tmp_path):
+    for folder, size in {project / "mine": "16", tmp_path / "the home/private": "24"}.items():
+        folder.mkdir()
+        (folder / "size").write_text(size)
+    (project / "lab.toml").write_text("[box]\ndata = {mine = '~/private'}")
+    (project / "train.py").write_text(PARTITIONED)
+    first, said = start(project, "lab.toml", ODD, "--sync", "bsp")
+    wait_for("the end of the run", lambda: first.poll() is not None)
+    assert first.returncode == 0 and "the set has 40 samples" in said(), said()
 
 
 def test_fetch_finds_results_at_a_new_address(project, tmp_path, capfd):

@@ -56,6 +56,9 @@ struct CoordinatorOptions {
   EvaluationOptions evaluation;
   Timeouts timeouts;
   QuorumOptions quorum;
+  // Hosts that define a script's partitioned set, if more than the quorum. Other runs do not wait
+  // for them.
+  std::uint32_t data_machines = 1;
   RecordingOptions recording;
   // Ready workers with which training begins. The others join later. 0 means all.
   std::uint32_t start_workers = 0;

@@ -115,6 +115,10 @@ Status DataSetAgreement::check_against_others(WorkerId worker,
               "combine several of them with torch.utils.data.ConcatDataset");
 }
 
+std::uint32_t DataSetAgreement::wanted_hosts() const {
+  return std::max(options_.quorum.machines, options_.data_machines);
+}
+
 // A host that still starts is awaited even beyond --min-machines, because it could not add its data
 // later.
 DataSetAgreement::Attendance DataSetAgreement::attendance() const {
@@ -144,7 +148,7 @@ std::optional<protocol::DataPartitions> DataSetAgreement::find_set() const {
   if (history.restores || history.reached > 0) return std::nullopt;
 
   const auto [hosts, late] = attendance();
-  if (hosts < options_.quorum.machines || !late.empty()) return std::nullopt;
+  if (hosts < wanted_hosts() || !late.empty()) return std::nullopt;
   std::map<std::string, std::uint64_t> sizes;
   for (const auto& [worker, own] : waiting_) {
     for (std::size_t p = 0; p < own.partitions.names.size(); ++p)
@@ -183,16 +187,16 @@ std::optional<Stop> DataSetAgreement::tick() {
   answer_if_known();
   if (!is_waiting()) return std::nullopt;
   const auto [hosts, late] = attendance();
-  const std::uint32_t wanted = options_.quorum.machines;
+  const std::uint32_t wanted = wanted_hosts();
   const std::string state = cat(hosts, " of ", std::max(hosts, wanted), " hosts have",
                                 late.empty() ? "" : cat("; still starting: ", join(late)));
   const Duration left = options_.quorum.timeout - (out_.now() - waits_since_);
   if (left <= Duration{}) {
-    return Stop{ExitCode::Failed,
-                cat("not all hosts have stated their partitions within ",
-                    seconds_text(options_.quorum.timeout), " (", state,
-                    "). Start the other hosts, lower --min-machines, or wait longer with --set "
-                    "cluster.join_timeout=SECONDS")};
+    return Stop{ExitCode::Failed, cat("not all hosts have stated their partitions within ",
+                                      seconds_text(options_.quorum.timeout), " (", state,
+                                      "). Start the other hosts, name fewer with --on or "
+                                      "--min-machines, or wait longer with --set "
+                                      "cluster.join_timeout=SECONDS")};
   }
   const bool is_news = hosts < wanted && std::exchange(reported_hosts_, hosts) != hosts;
   if (is_news || reminder_.is_due(out_.now())) {

@@ -38,6 +38,7 @@ class DataSetAgreement {
 
   Status check_against_others(WorkerId worker, const protocol::OwnPartitions& own) const;
   std::optional<protocol::DataPartitions> find_set() const;
+  std::uint32_t wanted_hosts() const;
   Attendance attendance() const;
   void answer_if_known();
   void refuse(WorkerId worker, const Error& error);

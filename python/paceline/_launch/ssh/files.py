@@ -37,6 +37,14 @@ class _UnknownRules(Exception):
     """Paceline cannot tell which files git ignores. The text says why."""
 
 
+def ignore_rules(root: Path) -> pathspec.GitIgnoreSpec:
+    rules = root / ".pacelineignore"
+    try:
+        return pathspec.GitIgnoreSpec.from_lines(rules.read_text().splitlines() if rules.exists() else [])
+    except ValueError as error:
+        raise InvalidArgument(str(error), "use the syntax of .gitignore", rules.name) from error
+
+
 class Files:
     """All names are relative to `root`. With `package`, only that file or folder counts."""
 
@@ -60,11 +68,7 @@ class Files:
         with contextlib.suppress(_UnknownRules):  # `confirm` then asks.
             self._inputs |= self._git("ls-files", "-z")
         self._run_times = [_time_of_run(config) for config in runs.glob("*/config.toml")]
-        rules = root / ".pacelineignore"
-        try:
-            self._rules = pathspec.GitIgnoreSpec.from_lines(rules.read_text().splitlines() if rules.exists() else [])
-        except ValueError as error:
-            raise InvalidArgument(str(error), "use the syntax of .gitignore", rules.name) from error
+        self._rules = ignore_rules(root)
         self._visits = collections.Counter[str]()  # By the real path of each folder.
         parent, slash, name = package.rpartition("/")
         self._walk(parent + slash, [str(self.root / parent)], only=name)
@@ -158,6 +162,9 @@ class Files:
     def is_ignored(self, name: str) -> bool:
         """Says whether .pacelineignore lists a name. On a host, a link may stand for a folder."""
         return name not in self.sizes and (self._rules.match_file(name) or self._rules.match_file(f"{name}/"))
+
+    def ignores_below(self, folder: str) -> bool:
+        return any(name.startswith(f"{folder}/") and self.is_ignored(name) for name in self._left)
 
     def advice(self, error: str) -> str:
         """Says what to do if an error names a file that only this machine has."""

@@ -77,7 +77,7 @@ def launch(request: Request, scratch: Path) -> int:
     log_in(hosts)
 
     invitation = scratch / "invitation"
-    first = _start(request, invitation)
+    first = _start(request, len(hosts), invitation)
     while not invitation.exists():
         if _has_ended(first, 0.02):
             return _exit_code(first)
@@ -158,7 +158,7 @@ def token_for_hosts(folder: Path, first: str) -> str:
     return first
 
 
-def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
+def _start(request: Request, hosts: int, invitation: Path) -> subprocess.Popen[bytes]:
     """The run gets this process's signals, and dies with it. It counts a Ctrl+C once if it arrives twice."""
     defaults = [
         f"--set=cluster.minority_timeout={_MINORITY_SECONDS}",
@@ -167,7 +167,7 @@ def _start(request: Request, invitation: Path) -> subprocess.Popen[bytes]:
     if request.training:
         words = ["train", *defaults, *request.options, *request.training.words()]
     else:
-        words = ["run", *defaults, *request.options, *request.script]
+        words = ["run", *defaults, f"--set=cluster.data_machines={hosts + 1}", *request.options, *request.script]
     prctl = ctypes.CDLL(None).prctl
     first = subprocess.Popen(
         [environment.program(), *words],

@@ -5,6 +5,8 @@
     inputs         The list of the copy's files before that run.
     sent           The names of the files that Paceline has put into the copy.
     kept           The downloads in the copy, each with the stamp of the first machine's file of that name.
+    own            The ignored files and folders that the user had put into the copy before that run.
+    left           The names of the copy's files when `paceline join` ended.
     links          The names of the links to the host's own data.
     results/RUN/   The run's folder, and in files/ what its script has written.
 
@@ -19,6 +21,8 @@ Invariants:
       changes its copy.
   (6) A transfer and the cache's clean-up delete only what `sent` and `links` name, outdated downloads, bytecode and
       empty folders.
+  (7) What `own` names is treated like a path outside the copy: nothing replaces, moves or deletes it. A fetch copies
+      only what the main script has saved there while it trained.
 """
 
 from __future__ import annotations
@@ -31,10 +35,11 @@ import json
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import IO, Any, cast
 
 from paceline._launch.ssh import scripts, terminal
-from paceline._launch.ssh.files import SOURCES, Files
+from paceline._launch.ssh.files import SOURCES, Files, ignore_rules
 from paceline._launch.ssh.host import Host, HostError, exports
 
 _MAX_COPIED_BYTES = 10**8  # Larger downloads are not fetched.
@@ -72,7 +77,9 @@ class Workspace:
         """
         files = files.without(self._host.settings.data)
         self._name_downloads(self.keep_downloads(files))
-        there = self._drop_outdated_downloads(files, _by_name(self._call("begin_update")))
+        there = _by_name(self._call("begin_update"))
+        files = self._protect_own_data(files, there)
+        there = self._drop_outdated_downloads(files, there)
         changed = [name for name, stamp in files.stamps.items() if there.get(name) != f"{stamp} {name}"]
         self._make_room(files, there, changed)
         for name, path in self._host.settings.data.items():
@@ -93,10 +100,7 @@ class Workspace:
         """
         run, listing, late = (self._call("list_written") + "\0/\0/").split("\0/")[:3]
         written, sent = _by_name(listing), sorted(self._read("sent"))
-        tops = {
-            name: next((folder for folder in _folders_of(name) if not _has_below(sent, folder)), name)
-            for name in written
-        }
+        tops = {name: _top_of(name, sent) for name in written}
         outputs = {*sent, *(tops.get(name) for name in late.split("\0"))}
         kept = {name: line for name, line in written.items() if tops[name] not in outputs}
         if not kept:
@@ -105,12 +109,12 @@ class Workspace:
         for name, line in kept.items():
             sizes[tops[name]] += _size([line])
         last = Workspace(self._host, "", run, self.path)
-        # They may be results too, such as settings.
-        if small := [name for name in kept if sizes[tops[name]] <= _MAX_COPIED_BYTES]:
+        # They may be results too, such as settings. But an ignored one may be made of the host's private data.
+        is_ignored = files.is_ignored if files else ignore_rules(Path.cwd()).match_file
+        if small := [name for name in kept if sizes[tops[name]] <= _MAX_COPIED_BYTES and not is_ignored(name)]:
             last._call("copy_to_results", names=small)
-        home_stamps = []
-        if files:
-            home_stamps = [f"{stamp}\t{line}" for name, line in kept.items() if (stamp := files.stamp_now(name))]
+        stamps = {name: files.stamp_now(name) if files else "" for name in kept}
+        home_stamps = [f"{stamps[name]}\t{line}" for name, line in kept.items() if stamps[name] or is_ignored(name)]
         last._call("add_to_kept", names=home_stamps)
         last._call("add_to_inputs", names=kept.values())
         return sizes
@@ -193,6 +197,22 @@ class Workspace:
         with contextlib.suppress(HostError):  # The next run tries again.
             self._call("prune_cache")
 
+    def _protect_own_data(self, files: Files, there: Mapping[str, str]) -> Files:
+        """Tells the host which files are its own. Returns the files that it may get."""
+        sent = sorted(files.sizes)
+        # A script may write its settings into an ignored folder before it trains, and its model in a later run.
+        downloads = {entry.partition("\t")[2] for entry in self._read("kept")}
+        ignored = [name for name, line in there.items() if files.is_ignored(name) and line not in downloads]
+        # Under a line such as data/*, the folder itself is sent. On the host, a link may stand for it.
+        links = [name for name in there.keys() & set(files.folders) if files.ignores_below(name)]
+        for name in links:
+            if _has_below(sent, name):
+                raise HostError(f"its own {self.folder}/{name} is in the way; add the line /{name} to .pacelineignore")
+        self._call("write_own", names={*links, *(_top_of(name, sent) for name in ignored)})
+        if copies := set(ignored) & set(self._read("sent")):
+            self._host.say(f"keeps {terminal.some(copies)}, which this machine has sent before they were ignored")
+        return files.without(links)
+
     def _drop_outdated_downloads(self, files: Files, there: Mapping[str, str]) -> dict[str, str]:
         """A user who deletes or renews a script's cache locally expects a new one on the hosts too.
 
@@ -200,7 +220,9 @@ class Workspace:
         """
         home_stamps = {line: stamp for stamp, _, line in (entry.partition("\t") for entry in self._read("kept"))}
         outdated = {
-            name for name, line in there.items() if line in home_stamps and home_stamps[line] != files.stamp_now(name)
+            name
+            for name, line in there.items()
+            if line in home_stamps and home_stamps[line] != files.stamp_now(name) and not files.is_ignored(name)
         }
         if outdated:
             self._host.say(
@@ -277,6 +299,11 @@ def _has_below(sorted_names: list[str], folder: str) -> bool:
     """A set of all folders could take far more memory than the names that a host has sent."""
     at = bisect.bisect_left(sorted_names, f"{folder}/")
     return at < len(sorted_names) and sorted_names[at].startswith(f"{folder}/")
+
+
+def _top_of(name: str, sorted_sent: list[str]) -> str:
+    """Returns the outermost folder of the name that has no sent file, or else the name."""
+    return next((folder for folder in _folders_of(name) if not _has_below(sorted_sent, folder)), name)
 
 
 def _folders_of(name: str) -> Iterator[str]:

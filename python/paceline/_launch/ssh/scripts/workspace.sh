@@ -14,14 +14,41 @@ exec 9>>lock
 # Prints "SIZE TIME MODE NAME" for each file of the copy.
 list() { find work -name __pycache__ -prune -o ! -type d -printf '%s %T@ %m %P\0' | LC_ALL=C sort -z; }
 
+# Makes the names in the file `own` the keys of an array.
+read_own() {
+  declare -gA own=()
+  [ ! -e own ] || while IFS= read -r -d '' name; do own[$name]=1; done <own
+}
+read_own
+
+# is_own NAME: succeeds if the name is or lies in the host's own data.
+is_own() {
+  local name=$1
+  until [ -n "${own[$name]:-}" ]; do
+    [[ $name = ?*/* ]] || return 1
+    name=${name%/*}
+  done
+}
+
+# without_own PREFIX <LINES: leaves out the host's own data. The pattern PREFIX matches what stands before each name.
+# shellcheck disable=SC2295  # PREFIX is a pattern.
+without_own() {
+  if [ "${#own[@]}" = 0 ]; then cat; return; fi
+  while IFS= read -r -d '' line; do is_own "${line#$1}" || printf '%s\0' "$line"; done
+}
+
+# Lists the files of the copy that are new or have changed since the last run began.
+list_changed() { list | LC_ALL=C comm -z -13 inputs - | without_own '* * * '; }
+
 # Succeeds if this run has used the copy last.
 is_current() { [ -e current ] && [ "$(<current)" = "$run" ]; }
 
-# outside RESULT: lists the files that the script has saved outside the copy, by the rule of _base/saved_folders.py.
+# outside RESULT: lists the files that the script has saved outside the copy or in the host's own data, by the rule of _base/saved_folders.py.
 outside() {
   for latest in "$1"/{runs,earlier/*}/latest; do
     [ ! -e "$latest/saved-folders" ] || while IFS= read -r -d '' folder; do
-      [[ $folder/ = "$PWD"/work/* || ! -e $folder ]] ||
+      if [[ $folder/ = "$PWD"/work/* ]] && ! is_own "${folder#"$PWD"/work/}"; then continue; fi
+      [ ! -e "$folder" ] ||
         find "$folder" -maxdepth 1 -type f ! -name '.*' -readable -cnewer "$latest/config.toml" -printf '%s %T@ %m %p\0' || true
     done <"$latest/saved-folders"
   done | LC_ALL=C sort -zu
@@ -44,10 +71,15 @@ move_to() {
   rm outputs
 }
 
+# only_left <NAMES: leaves out the files that somebody has added after the end of `paceline join`.
+only_left() {
+  if [ -e left ]; then LC_ALL=C sort -z | LC_ALL=C comm -z -12 left -; else cat; fi
+}
+
 # Moves the files that the last run has written from the copy to that run's results.
 collect_outputs() {
   [ -e current ] || return 0
-  list | LC_ALL=C comm -z -13 inputs - | cut -z -d ' ' -f 4- | move_to "$PWD/results/$(<current)/files"
+  list_changed | cut -z -d ' ' -f 4- | only_left | move_to "$PWD/results/$(<current)/files"
   rm current
 }
 
@@ -60,8 +92,8 @@ unlink_data() {
 # delete <NAMES: also deletes all bytecode. Python would use old bytecode for a new source of the same size and time, in seconds.
 delete() (
   cd work; xargs -0r rm -f --
-  find . -name __pycache__ -prune -exec rm -rf {} +
-  find . -mindepth 1 -type d -empty -delete
+  find . -name __pycache__ -prune -printf '%P\0' | without_own '' | xargs -0r rm -rf --
+  find . -mindepth 1 -depth -type d -printf '%P\0' | without_own '' | xargs -0r rmdir --ignore-fail-on-non-empty --
 )
 
 # Takes the lock. Exits if a run still trains, or if another run has used the copy since.
@@ -105,6 +137,12 @@ move_aside() {
 write_sent() {
   LC_ALL=C sort -z >sent.new
   mv sent.new sent
+}
+
+# write_own <NAMES
+write_own() {
+  sort -z >own.new
+  mv own.new own
 }
 
 # write_kept <LINES
@@ -154,11 +192,13 @@ start() {
   rm -rf "$result/runs/others"
   [ ! -e "$result/runs" ] || mv "$result/runs" "$(mktemp -u "$result/earlier/XXXXXX")"
   link_earlier_checkpoints
-  rm -f code; cd work
+  rm -f code left; cd work
   token=$1 exports=$2; shift 2
   printf '%s\n' "$token" | (
     eval "$exports"
-    setsid -f bash --norc -c '(echo $BASHPID >../pid; exec "$@"); echo $? >../code' paceline "$@" >../out 2>../err)
+    setsid -f bash --norc -c '(echo $BASHPID >../pid; exec "$@"); echo $? >../code
+      set -o pipefail; find . ! -type d -printf "%P\0" | LC_ALL=C sort -z >../left.new && mv ../left.new ../left
+    ' paceline "$@" >../out 2>../err)
 }
 
 # follow BYTE out|err: prints the file from that byte on, until the run releases the lock.
@@ -205,7 +245,7 @@ list_written() {
   flock -n 9 && [ -e current ] || exit 0
   began=$(ls -tr "results/$(<current)"/{runs,earlier/*}/latest/training-began 2>/dev/null | head -n 1)
   [ -n "$began" ] || exit 0
-  printf '%s\0/' "$(<current)"; list | LC_ALL=C comm -z -13 inputs -
+  printf '%s\0/' "$(<current)"; list_changed
   printf '\0/'; find work -name __pycache__ -prune -o ! -type d -cnewer "$began" -printf '%P\0'
 }
 
@@ -284,9 +324,9 @@ prune_cache() {
   rm -rf deleted
   unused folders 8 | while read -r entry; do
     [ ! -e "$entry/work" ] || (
-      cd "$entry"; collect_outputs; unlink_data; touch sent
+      cd "$entry"; read_own; collect_outputs; unlink_data; touch sent
       list | cut -z -d ' ' -f 4- | LC_ALL=C sort -z | LC_ALL=C comm -z -12 sent - | delete
-      rm -f sent inputs out err; rmdir work || true; touch -d @0 .)
+      rm -f sent inputs left out err; rmdir work || true; touch -d @0 .)
     if [ ! -e "$entry/work" ] && rmdir "$entry/results"; then rm -rf "$entry"; fi
   done
 }
