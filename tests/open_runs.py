@@ -138,7 +138,7 @@ class OpenRun:
         def steps():
             status = self.status(i)
             # A host without a leader shows old counts, so old steps would count as new.
-            if status.get("phase") == "waiting":
+            if status.get("phase") in ("waiting", "silent"):
                 return []
             made = {worker["rank"]: worker["steps"] for worker in status.get("workers", [])}
             return [made[rank] for rank in ranks] if made.keys() >= set(ranks) else []

@@ -202,8 +202,9 @@ void warn_of_a_large_group(const Placement& plan) {
   };
   if (hosts <= 2 || std::ranges::none_of(plan.hosts, is_half)) return;
   launch::notify(
-      "half of these hosts have the same partitions. If they all fail, the others have no "
-      "majority, and you must resume the run. With `paceline train --trust owner`, the run waits "
+      "half of these hosts have the same partitions. If they all fail and the leader is among "
+      "them, the others have no majority, and you must resume the run. With `paceline train "
+      "--trust owner`, the run waits "
       "for them instead, but it needs host 0");
 }
 

@@ -20,6 +20,8 @@ namespace {
 
 constexpr int kReportsInTimeout = 3;
 
+Error run_is_over() { return {Code::Unavailable, "the run is over on that machine"}; }
+
 // Processes belong where the committed map says. A host that is not committed yet must be able to
 // answer the leader, so it gets links, but no workers.
 std::shared_ptr<const ClusterMap> map_for_links(const Consensus& consensus) {
@@ -67,6 +69,7 @@ class Agent::Impl {
     return ending_.has_exited() ? Time::max() : std::min(turn_.wake, consensus_.next_tick());
   }
   Consensus& consensus() { return consensus_; }
+  const MinorityWatch& minority() const { return minority_; }
 
  private:
   // State that exists only while this host is the leader. Each term gets a new one.
@@ -117,7 +120,8 @@ class Agent::Impl {
   Servers servers_{parts_};
   CheckpointCopier copier_{parts_};
   Requests requests_{parts_};
-  Ending ending_{parts_, consensus_, workers_};
+  MinorityWatch minority_{parts_, consensus_};
+  Ending ending_{parts_, consensus_, workers_, minority_};
   std::optional<Lead> lead_;
   ClusterMap shown_;             // The committed map that the user and the links know.
   std::optional<Stamp> routed_;  // A later map whose hosts the links also know.
@@ -132,7 +136,7 @@ class Agent::Impl {
 Outputs Agent::Impl::step(Time now, const Input& input) {
   if (ending_.has_exited()) {
     if (const auto* asked = std::get_if<Asked>(&input)) requests_.add(*asked);
-    requests_.refuse_all();
+    requests_.refuse_all(run_is_over());
     return std::exchange(turn_.outputs, {});
   }
   turn_.now = now;
@@ -147,11 +151,14 @@ Outputs Agent::Impl::step(Time now, const Input& input) {
     supervise();
     report();
     if (plan()) continue;
+    minority_.advance();
+    if (const std::optional<Outage>& outage = minority_.outage())
+      requests_.refuse_all(refusal_during(*outage));
     requests_.answer(consensus_.committed(), consensus_.leader(now));
     ending_.advance();
     if (was_leading == consensus_.is_leader() && was_leaving == ending_.is_leaving()) break;
   }
-  if (ending_.is_closing()) requests_.refuse_all();
+  if (ending_.is_closing()) requests_.refuse_all(run_is_over());
   for (Consensus::Outgoing& outgoing : consensus_.take_messages()) {
     std::visit(
         [&](auto& message) {
@@ -361,5 +368,13 @@ void Agent::slept(Time now, Duration length) { impl_->consensus().slept(now, len
 const ClusterMap& Agent::map() const { return impl_->consensus().committed(); }
 const ClusterMap& Agent::latest_map() const { return impl_->consensus().latest(); }
 std::optional<HostId> Agent::leader(Time now) const { return impl_->consensus().leader(now); }
+bool Agent::has_majority() const { return !impl_->minority().is_alone(); }
+const std::optional<Outage>& Agent::outage() const { return impl_->minority().outage(); }
+
+Error refusal_during(const Outage& outage) {
+  return {Code::Unavailable, outage.cause,
+          "the run admits no machine and obeys no command until they answer. If they have "
+          "restarted or are gone, press Ctrl+C on the run's machines, and resume it"};
+}
 
 }  // namespace paceline::core::agent

@@ -49,6 +49,9 @@ struct Options {
 // Returns the map with which a run begins on its first host.
 ClusterMap first_map(const Options& options, Offer first, std::string token, std::string owner_key);
 
+// Returns the answer to a request that needs a majority.
+Error refusal_during(const Outage& outage);
+
 // An Agent makes all decisions of one host. It is a pure state machine.
 class Agent {
  public:
@@ -64,6 +67,9 @@ class Agent {
   const ClusterMap& map() const;                 // The newest committed map.
   const ClusterMap& latest_map() const;          // Its voters count, even before the commit.
   std::optional<HostId> leader(Time now) const;  // Null while this host hears none.
+  // False while this host hears no leader, or leads without a lease.
+  bool has_majority() const;
+  const std::optional<Outage>& outage() const;  // Set if that has lasted for `lost_after`.
 
  private:
   class Impl;

@@ -392,7 +392,7 @@ TEST(AgentTest, AHostThatIsCutOffSavesWaitsAndMayStopTheRunLater) {
   rig.run(60s);
   EXPECT_EQ(rig.find(0, kCoordinator), nullptr);
   EXPECT_EQ(told<SaveNow>(rig.find(0, worker(0))).size(), 1U);
-  EXPECT_THAT(rig.hosts[0].screen, HasSubstr("--resume latest"));
+  EXPECT_THAT(rig.hosts[0].screen, HasSubstr("press Ctrl+C, and resume the run"));
   rig.hosts[0].side = 0;
   rig.run(5s);
   const HostId leader = rig.map(0).leader;
@@ -438,6 +438,25 @@ TEST(AgentTest, CtrlCWorksWithoutALeader) {
     rig.end(id, worker(2 * id), 130);
     EXPECT_EQ(exit_of(rig, id), ExitCode::Interrupted);
   }
+}
+
+TEST(AgentTest, AHostWithoutAMajorityNamesTheSilentHostsAndGoesOnWhenTheyAnswer) {
+  Rig rig = training(5);
+  for (const HostId id : {2U, 3U, 4U}) rig.hosts[id].is_off = true;
+  rig.run(40s);
+  for (const HostId id : {0U, 1U}) {
+    EXPECT_THAT(rig.hosts[id].agent->outage().value().silent, ElementsAre(2, 3, 4));
+    EXPECT_THAT(rig.hosts[id].screen, HasSubstr("host3 (at3), host4 (at4) do not answer"));
+    EXPECT_EQ(told<SaveNow>(rig.find(id, worker(2 * id))).size(), 1U);
+  }
+  const Time asked = rig.now;
+  EXPECT_THAT(rig.ask(0, StopRun{}).error.value().what, HasSubstr("cannot reach a majority"));
+  EXPECT_EQ(rig.now, asked);
+  rig.hosts[2].is_off = false;
+  rig.give(2, Tick{});
+  rig.run(10s);
+  EXPECT_FALSE(rig.hosts[0].agent->outage());
+  EXPECT_THAT(rig.hosts[1].screen, HasSubstr("this machine trains on"));
 }
 
 TEST(AgentTest, TheOverruledOneOfTwoHostsStartsItsScriptsAgain) {

@@ -119,7 +119,8 @@ struct ClusterMap {
   Stage stage = Stage::New;
   std::uint64_t parameter_count = 0;  // 0 means unknown.
   std::uint64_t max_shards = 0;       // As in ModelStats.
-  std::uint64_t reached = 0;  // See RunHistory::reached. It is 0 once the coordinator trains.
+  std::uint64_t reached = 0;    // See RunHistory::reached. It is 0 once the coordinator trains.
+  bool has_partitions = false;  // The training set has several.
 
   const Host* find(HostId id) const;  // Null if there is no such host.
   Host* find(HostId id);

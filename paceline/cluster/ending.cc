@@ -16,13 +16,6 @@ constexpr Duration kScriptGrace = std::chrono::seconds(10);       // Time for a 
 constexpr Duration kWritingCache = std::chrono::minutes(2);  // The same if it writes its model.
 constexpr Duration kQuietWait = std::chrono::seconds(2);     // Time in which most scripts exit.
 
-std::string minority_advice(const Options& options) {
-  if (options.is_scheduled) return cat(", for up to ", to_seconds(options.minority_timeout), " s");
-  return cat(
-      ". If they are gone, press Ctrl+C, and then `paceline ",
-      options.is_script ? "run --open --resume latest SCRIPT`" : "train --open --resume latest`");
-}
-
 }  // namespace
 
 // ---- signals ----
@@ -77,50 +70,46 @@ void Ending::advance() {
 
 // ---- without a leader ----
 
-bool Ending::has_been_alone(Duration time) {
-  return alone_since_ && parts_.turn.has_come(*alone_since_ + time);
-}
-
 void Ending::watch_leader() {
   const Options& options = parts_.options;
   Turn& turn = parts_.turn;
-  const bool leads = consensus_.is_leader();
-  if (leads ? turn.now < consensus_.lease() : consensus_.leader(turn.now).has_value()) {
-    alone_since_.reset();
+  if (!minority_.is_alone()) {
     if (std::exchange(has_said_alone_, false)) turn.notify("this machine trains on");
     return;
   }
-  alone_since_ = alone_since_.value_or(turn.now);
-  if (!leads && !leave_ && workers_.heard_end()) return follow_end(*workers_.heard_end());
   if (leave_) return;
-  if (signal_ && has_been_alone(2 * options.election_timeout)) {
+  if (!consensus_.is_leader() && workers_.heard_end()) return follow_end(*workers_.heard_end());
+  if (signal_ && minority_.has_been_alone(2 * options.election_timeout)) {
     turn.notify(cat("stopping: ", signal_->why, "; the other machines cannot be reached"));
     return give_up({.exit_code = signal_->exit_code}, signal_->why);
   }
-  if (!has_been_alone(options.lost_after)) return;
-  if (!std::exchange(has_said_alone_, true)) {
+  const std::optional<Outage>& outage = minority_.outage();
+  if (outage && !std::exchange(has_said_alone_, true)) {
     workers_.save_cache();
-    turn.notify(
-        cat("the run cannot be reached: half or more of the machines do not answer, and may "
-            "train on by themselves. This one saves the model and waits for them",
-            minority_advice(options)));
+    turn.notify(cat(outage->cause, ". ", outage->advice));
   }
-  if (!has_been_alone(options.minority_timeout)) return;
-  const Error error{
-      Code::Unavailable,
-      cat("the run has not answered for ", fixed(to_seconds(turn.now - *alone_since_), 0),
-          " s: this machine gives up"),
-      "raise cluster.minority_timeout to wait longer"};
-  // This host has not failed, and a scheduler should start it again.
-  const ExitCode code = options.is_scheduled ? ExitCode::Terminated : ExitCode::Failed;
-  give_up({.exit_code = code, .error = error}, "the run cannot be reached");
+  if (const std::optional<Error> error = minority_.timeout_error()) {
+    // This host has not failed, and a scheduler should start it again.
+    const ExitCode code = options.is_scheduled ? ExitCode::Terminated : ExitCode::Failed;
+    give_up({.exit_code = code, .error = error}, "the run cannot be reached");
+  }
+}
+
+// A worker that is told to stop saves only its own weights. It would wait for a silent server.
+void Ending::save_servers_if_in_reach() {
+  const ClusterMap& map = consensus_.committed();
+  const auto is_heard = [&](HostId host) { return minority_.hears(host); };
+  if (map.engine == Engine::ParameterServer && std::ranges::all_of(map.shards, is_heard))
+    workers_.save_cache();
 }
 
 void Ending::give_up(Exit exit, const std::string& why) {
   parts_.children.dismiss(kCoordinator);
   StopRequested stop{.exit_code = exit.exit_code, .why = why, .saves_cache = true};
   if (signal_) stop.run_exit_code = exit.exit_code;  // The main script's handler then runs.
+  save_servers_if_in_reach();
   workers_.tell_all(stop);
+  exit.is_cut_off = true;
   exit.why_no_model = "the other machines could not be reached";
   exit.has_led = consensus_.committed().leader == parts_.self;
   exit.grace = kScriptGrace;
@@ -176,7 +165,8 @@ void Ending::begin_to_leave(ExitCode exit_code, const std::string& why, bool dra
   const Time now = parts_.turn.now;
   // The other hosts may be leaving or gone too. This host would then have the only model, so its
   // workers save it.
-  const bool saves = drains && (consensus_.is_leader() || alone_since_);
+  const bool saves = drains && (consensus_.is_leader() || minority_.is_alone());
+  if (drains && minority_.is_alone()) save_servers_if_in_reach();
   leave_ = {exit_code, now, now + (saves ? kWritingCache : kScriptGrace)};
   workers_.tell_all(StopRequested{exit_code, why, drains, saves});
 }
@@ -188,7 +178,7 @@ void Ending::leave() {
   if (!workers_.have_stopped() && !turn.has_come(leave_->drained_by)) return;
   const Host* const self = map.find(parts_.self);
   const bool is_out = self == nullptr || self->presence == Presence::Expelled;
-  const bool is_late = has_been_alone(2 * options.election_timeout) ||
+  const bool is_late = minority_.has_been_alone(2 * options.election_timeout) ||
                        turn.has_come(leave_->since + options.server_timeout);
   // New servers get their model from the leader's checkpoint.
   const bool has_model =
@@ -206,7 +196,8 @@ void Ending::leave() {
   if (voter != nullptr && voter->votes && !is_late) return;
   close_ = {.exit = {.exit_code = leave_->exit_code,
                      .why_no_model = "the run goes on without this machine",
-                     .grace = kScriptGrace},
+                     .grace = kScriptGrace,
+                     .is_cut_off = is_needed && minority_.is_alone()},
             .since = turn.now,
             .end = signal_.value_or(RunEnd{})};
 }

@@ -3,6 +3,7 @@
 #include <optional>
 
 #include "paceline/cluster/consensus.h"
+#include "paceline/cluster/minority_watch.h"
 #include "paceline/cluster/termination.h"
 #include "paceline/cluster/workers.h"
 
@@ -19,11 +20,12 @@ namespace paceline::core::agent {
 //   (1) after a signal every wait has a deadline, and a second Ctrl+C ends the agent at once. The
 //       exception is the main script after Ctrl+C, which takes as long as it would alone;
 //   (2) a host that leaves first hands over its shards, the lead and its vote;
-//   (3) a host that gives up on the others first saves its cached model.
+//   (3) a host that gives up on the others first saves its cached model, and the optimizer's state
+//   if it reaches all servers.
 class Ending {
  public:
-  Ending(Parts parts, Consensus& consensus, Workers& workers)
-      : parts_(parts), consensus_(consensus), workers_(workers) {}
+  Ending(Parts parts, Consensus& consensus, Workers& workers, MinorityWatch& minority)
+      : parts_(parts), consensus_(consensus), workers_(workers), minority_(minority) {}
 
   void take(const Signalled& signalled);
   void take(const Termination& termination);
@@ -54,7 +56,7 @@ class Ending {
 
   void force_exit();
   void watch_leader();
-  bool has_been_alone(Duration time);
+  void save_servers_if_in_reach();
   void consider_leaving();
   void begin_to_leave(ExitCode exit_code, const std::string& why, bool drains);
   void leave();
@@ -70,10 +72,10 @@ class Ending {
   Parts parts_;
   Consensus& consensus_;
   Workers& workers_;
+  MinorityWatch& minority_;
   std::optional<RunEnd> signal_;
   Time signalled_{};
-  std::optional<Time> terminated_;   // Time of the first signal other than Ctrl+C.
-  std::optional<Time> alone_since_;  // Start of the time without a leader.
+  std::optional<Time> terminated_;  // Time of the first signal other than Ctrl+C.
   bool has_said_alone_ = false;
   std::optional<Time> idle_since_;  // Start of the time without local workers.
   bool has_said_idle_ = false;

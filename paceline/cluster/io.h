@@ -199,6 +199,15 @@ struct Exit {
   bool has_finished = false;   // The run has ended well, and so has any main script on this host.
   bool is_script_cut_short = false;  // The main script did not reach its end.
   std::string remote_model = {};     // "FOLDER on NAME", if another host has saved the last model.
+  bool is_cut_off = false;           // This host had no majority, and has saved what it had.
+};
+
+// This host has been without a majority for longer than an election takes.
+struct Outage {
+  std::vector<HostId> silent;  // The hosts that it does not hear, ascending.
+  std::string cause;           // For people.
+  std::string advice;
+  bool operator==(const Outage&) const = default;
 };
 
 using Output = std::variant<SendTo, Route, Spawn, Kill, Tell, Notify, Reply, Exit, FetchCheckpoint>;

@@ -105,6 +105,7 @@ void Planner::learn(ClusterMap& map) const {
   if (child == nullptr || !child->stats) return;
   if (child->stats->training) map.stage = Stage::Training;
   if (child->stats->training) map.reached = 0;
+  map.has_partitions |= !child->stats->partitions.empty();
   if (const std::uint64_t count = child->stats->model.parameter_count) map.parameter_count = count;
   if (const std::uint64_t count = child->stats->model.max_shards) map.max_shards = count;
 }

@@ -153,11 +153,8 @@ void Requests::answer(const ClusterMap& map, std::optional<HostId> leader) {
   });
 }
 
-void Requests::refuse_all() {
-  for (const Open& open : std::exchange(open_, {})) {
-    parts_.turn.emit(
-        Reply{open.asked.id, Error{Code::Unavailable, "the run is over on that machine"}});
-  }
+void Requests::refuse_all(const Error& error) {
+  for (const Open& open : std::exchange(open_, {})) parts_.turn.emit(Reply{open.asked.id, error});
 }
 
 }  // namespace paceline::core::agent

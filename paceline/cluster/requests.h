@@ -19,7 +19,7 @@ class Requests {
   void apply(ClusterMap& map);
   // Answers the requests that are done, too old, or meant for another leader.
   void answer(const ClusterMap& map, std::optional<HostId> leader);
-  void refuse_all();
+  void refuse_all(const Error& error);
 
  private:
   struct Open {

@@ -42,7 +42,6 @@ RunEnd end_without_main_script() {
 void Workers::match(const ClusterMap& map, bool leads, bool may_start) {
   const Host* const host = map.find(parts_.self);
   if (host == nullptr) return;
-  first_ = worker_node({host->first_worker});
   if (script_end_ && script_end_->node.index != map.main_worker) script_end_.reset();
   may_start = may_start && !map.stopping;
   for (std::uint32_t local = 0; local < host->offer.workers; ++local) {
@@ -232,7 +231,16 @@ void Workers::tell_all(const Command& command) {
   }
 }
 
-void Workers::save_cache() { parts_.children.tell(first_, SaveNow{}); }
+// The oldest process is the least likely to be still starting, and so to have no model.
+void Workers::save_cache() {
+  std::optional<std::pair<Time, NodeId>> oldest;
+  for (const auto& [node, slot] : slots_) {
+    const Child* const child = parts_.children.living(node);
+    if (node.role != Role::Worker || child == nullptr || child->stop) continue;
+    if (!oldest || child->since < oldest->first) oldest = {child->since, node};
+  }
+  if (oldest) parts_.children.tell(oldest->second, SaveNow{});
+}
 
 bool Workers::have_stopped() const {
   return std::ranges::none_of(slots_, [&](const auto& each) {

@@ -27,7 +27,7 @@ class Workers {
   void start_anew();
 
   void tell_all(const Command& command);
-  void save_cache();          // The first worker writes its cached model.
+  void save_cache();          // One worker writes the newest model that it can get.
   bool have_stopped() const;  // No worker takes part in the run any more.
   // Once no worker will run again, this returns the exit code that their ends call for.
   std::optional<ExitCode> outcome() const;
@@ -67,7 +67,6 @@ class Workers {
 
   Parts parts_;
   std::map<NodeId, Slot> slots_;
-  NodeId first_ = worker_node({0});
   std::optional<ScriptEnd> script_end_;
   std::optional<std::string> late_failure_;
   std::optional<RunEnd> heard_end_;

@@ -335,10 +335,14 @@ std::string resume_advice(const Hosting& hosting, const HostResult& result) {
   const bool is_latest =
       std::filesystem::equivalent(store::RunSpec{}.run.dir + "/latest", folder.path, error);
   const std::string run = is_latest ? "latest" : launch::quoted(folder.path.string());
-  if (hosting.config.is_script()) return cat("; --resume ", run, " goes on from there");
-  const std::string inputs = input_words(hosting.config);
-  return cat("; to go on, type: paceline train --resume ", run, inputs.empty() ? "" : " ", inputs,
-             lacks_partitions(hosting.config.data) ? " --open" : "");
+  const store::RunSpec& config = hosting.config;
+  const bool is_launched = hosting.is_scheduled || !hosting.invitation_file.empty();
+  const bool reopens = result.is_cut_off && !is_launched;
+  if (config.is_script() && !reopens) return cat("; --resume ", run, " goes on from there");
+  const char* const options = reopens || lacks_partitions(config.data) ? " --open" : "";
+  const std::string inputs = config.is_script() ? hosting.script : input_words(config);
+  return cat("; to go on, type: paceline ", config.is_script() ? "run" : "train", " --resume ", run,
+             options, inputs.empty() ? "" : " ", inputs);
 }
 
 // `prefix` stands before the path of a model that is saved.
@@ -350,6 +354,10 @@ std::string where_the_model_is(const Hosting& hosting, const HostResult& result,
   if (!result.remote_model.empty()) return cat(prefix, result.remote_model, resume);
   if (!saved.model.empty())
     return cat(prefix, (folder.checkpoints() / saved.model).string(), resume);
+  if (result.is_cut_off && !saved.older.empty()) {
+    return cat("this machine's newest model is in ", (folder.checkpoints() / saved.older).string(),
+               resume);
+  }
   const std::string problem = cat("Paceline did not save the last model: ", saved.problem);
   if (saved.older.empty()) return problem;
   return cat(problem, "; an earlier one is in ", (folder.checkpoints() / saved.older).string(),
@@ -466,7 +474,11 @@ void say_result_of_model(const Hosting& hosting, const HostResult& result,
 }
 
 void finish(const Hosting& hosting, const HostResult& result, monitor::Monitor& monitor) {
-  if (!result.has_led) return say_trouble(result);
+  if (!result.has_led) {
+    say_trouble(result);
+    if (result.is_cut_off) notify(where_the_model_is(hosting, result, "the model is in "));
+    return;
+  }
   const report::Json summary = summary_of(hosting.config, result);
   monitor.set_summary(summary);
   const Status written = write_results(hosting, result, summary);

@@ -160,7 +160,9 @@ Result<Hosting> join_run(Joining joining, const ScriptArgs& args, const Script& 
   if (!admission) return fail(fits ? admission.error() : fits.error());
   auto config = own_spec(admission->config, args, script);
   if (!config) return fail(config.error());
-  return Hosting{.config = std::move(*config), .admission = std::move(*admission)};
+  return Hosting{.config = std::move(*config),
+                 .admission = std::move(*admission),
+                 .script = script_words(args)};
 }
 
 }  // namespace paceline::launch

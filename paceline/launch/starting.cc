@@ -72,9 +72,10 @@ Result<Hosting> plan_first(RunArgs args, const JobScheduler& scheduler, const Wo
   if (!run) return fail(run.error());
   run->script_sha256 = workload.script.sha256;
   Hosting hosting{.config = *config, .run = *run};
+  hosting.script = script_words(args);
   hosting.invitation_file = variable(kInvitationVariable);
   if (args.open.is_given)
-    hosting.invitation = config->is_script() ? script_words(args) : input_words(*config);
+    hosting.invitation = config->is_script() ? hosting.script : input_words(*config);
   return hosting;
 }
 

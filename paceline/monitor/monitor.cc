@@ -111,7 +111,8 @@ void Monitor::add(const report::Frame& frame) {
   const MutexLock lock(mutex_);
   history_.add(frame);
   newest_ = {frame.began, frame.seconds};
-  silent_since_ = Steady::now();
+  const double age = report::number(frame.status, "age_seconds").value_or(0);
+  silent_since_ = Steady::now() - from_seconds(std::clamp(age, 0.0, report::kMaxSeconds / 10));
   cached_.clear();
 }
 

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "paceline/monitor/background.h"
+#include "paceline/report/outdated.h"
 #include "paceline/runtime/control.h"
 
 namespace paceline::monitor {
@@ -13,6 +14,7 @@ namespace {
 constexpr Duration kPollTimeout = std::chrono::seconds(8);
 constexpr Duration kHistoryTimeout = std::chrono::seconds(30);
 constexpr Duration kLastPollTimeout = std::chrono::milliseconds(500);
+constexpr Duration kStatusTimeout = std::chrono::seconds(1);
 constexpr Duration kPollInterval = std::chrono::seconds(1);
 constexpr std::size_t kMaxAddresses = 8;
 
@@ -62,15 +64,37 @@ void Poller::learn_hosts(const report::Json& status) {
   }
 }
 
+// A host that still answers knows why no frames come.
+void Poller::explain_silence(const std::stop_token& stop) {
+  const double age = to_seconds(std::chrono::steady_clock::now() - framed_at_);
+  if (age < report::kMaxStatusSeconds + to_seconds(frame_pause_)) return;
+  report::Frame frame = monitor_.newest();
+  const std::string phase = report::text(frame.status, "phase");
+  if (phase.empty() || phase == "starting" || phase == "done") return;
+  for (const std::string& address : addresses_) {
+    const auto status =
+        runtime::ask_host(address, {token_}, runtime::AskStatus{}, kStatusTimeout, stop);
+    if (!status || !report::is_outdated(*status)) continue;
+    frame.status = *status;
+    return monitor_.add(frame);
+  }
+  report::mark_as_outdated(frame.status, report::silence_since(frame.seconds, age));
+  monitor_.add(frame);
+}
+
 Result<Duration> Poller::fetch_frames(Duration timeout, const std::stop_token& stop) {
   const auto answer = ask_any_host(timeout, stop);
+  const runtime::FrameReader::News news =
+      answer ? reader_.read(*answer) : runtime::FrameReader::News{};
+  if (news.frames.empty() && timeout == kPollTimeout) explain_silence(stop);
   if (!answer) return fail(answer.error());
-  const runtime::FrameReader::News news = reader_.read(*answer);
   // Watching occupies a slow link for a fifth of the time at most.
   const Duration took = std::chrono::steady_clock::now() - asked_at_;
   const Duration pause = std::max({kPollInterval, news.pause, 4 * took});
   if (news.frames.empty()) return pause;
   for (const report::Frame& frame : news.frames) monitor_.add(frame);
+  framed_at_ = std::chrono::steady_clock::now();
+  frame_pause_ = pause;
   monitor_.expect_silence(pause - kPollInterval);
   learn_hosts(news.frames.back().status);
   return pause;

@@ -28,12 +28,15 @@ class Poller {
   Result<report::Json> ask_any_host(Duration timeout, const std::stop_token& stop);
   // Returns the pause before the next request.
   Result<Duration> fetch_frames(Duration timeout, const std::stop_token& stop);
+  void explain_silence(const std::stop_token& stop);
   void learn_hosts(const report::Json& status);
 
   Monitor& monitor_;
   const std::string token_;
   std::vector<std::string> addresses_;              // The address that answered last comes first.
   std::chrono::steady_clock::time_point asked_at_;  // Start of the last request.
+  std::chrono::steady_clock::time_point framed_at_ = std::chrono::steady_clock::now();
+  Duration frame_pause_{};  // Between the last frame and the next request.
   runtime::FrameReader reader_;
   std::atomic<bool> is_refused_ = false;
   std::jthread thread_;

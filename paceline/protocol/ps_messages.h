@@ -301,6 +301,9 @@ struct ShardState {
   std::uint64_t number = 0;  // Number of the checkpoint or of the request.
   Version version = 0;
   std::vector<float> scalars = {};  // The optimizer's scalars.
+  // A worker needs these two for a checkpoint of its own.
+  std::vector<OptimizerConfig> optimizer_configs = {};
+  RunProgress progress = {};
   bool operator==(const ShardState&) const = default;
 };
 
@@ -490,7 +493,7 @@ struct Ask {
 
 // ---- the state of a script ----
 
-// A worker asks a server for its ShardState, because its script writes a checkpoint of its own. The
+// A worker asks a server for its ShardState, because it or its script writes a checkpoint. The
 // answer has no payload if the server has no parameters yet.
 struct FetchOptimizer {
   std::uint64_t number = 0;

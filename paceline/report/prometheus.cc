@@ -9,14 +9,12 @@
 
 #include "paceline/base/text.h"
 #include "paceline/report/frame.h"
+#include "paceline/report/outdated.h"
 
 // prometheus-cpp could format this text, but Debian has it only as a shared library. Every user of
 // the wheel would have to load that library, for the 30 lines of Exposition.
 namespace paceline::report {
 namespace {
-
-// Age at which speeds and workers describe the past, and /metrics leaves them out.
-constexpr double kStaleStatusSeconds = 10;
 
 std::string label_text(std::string_view name, std::string_view value) {
   std::string label = cat(name, "=\"");
@@ -134,8 +132,8 @@ void export_alerts(const Json& status, Exposition& out) {
   if (!field(status, "alerts").is_array()) return;
   // A series that exists before its first alert lets Prometheus see the rise.
   std::map<std::string, double> active;
-  for (const char* kind :
-       {"silent", "lost", "loss", "checkpoint", "network", "partition", "last_copy"})
+  for (const char* kind : {"silent", "lost", "loss", "checkpoint", "network", "partition",
+                           "last_copy", "majority", "outdated"})
     active[kind] = 0;
   for (const Json& alert : list(status, "alerts"))
     active[text(alert, "kind")] += field(alert, "active") != false ? 1 : 0;
@@ -146,7 +144,8 @@ void export_alerts(const Json& status, Exposition& out) {
 }  // namespace
 
 std::string prometheus_text(const Json& status, std::optional<double> stale_seconds) {
-  const bool is_fresh = status.is_object() && stale_seconds && *stale_seconds < kStaleStatusSeconds;
+  const bool is_live = status.is_object() && stale_seconds;
+  const bool is_fresh = is_live && *stale_seconds < kMaxStatusSeconds && !is_outdated(status);
   Exposition out;
   out.family("up", "1 if the run reports, 0 if it is silent, has ended or has not begun.");
   out.sample(is_fresh ? 1 : 0);
@@ -170,16 +169,18 @@ std::string prometheus_text(const Json& status, std::optional<double> stale_seco
       out.sample(as_number(value).value_or(std::nan("")), label_text("name", name));
     }
   }
+  // A status that is marked as outdated says why, and has no old copies.
+  if (!is_fresh && !(is_live && is_outdated(status))) return out.text();
+  out.family("partition_copies", "Hosts in the run that hold a partition of the data.");
+  for (const Json& partition : list(status, "partitions"))
+    out.sample(number(partition, "copies"), label_text("partition", text(partition, "name")));
+  export_alerts(status, out);
   if (!is_fresh) return out.text();
 
   for (const ExportedField& exported : kRunGauges) {
     out.family(exported.name, exported.help);
     out.sample(number(status, exported.field));
   }
-  out.family("partition_copies", "Hosts in the run that hold a partition of the data.");
-  for (const Json& partition : list(status, "partitions"))
-    out.sample(number(partition, "copies"), label_text("partition", text(partition, "name")));
-  export_alerts(status, out);
   export_workers(status, out);
   return out.text();
 }

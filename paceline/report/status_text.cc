@@ -126,7 +126,8 @@ std::string names_cell(const Json& names, std::size_t count) {
 
 std::string copies_words(const Json& status) {
   const Json& partitions = list(status, "partitions");
-  if (partitions.empty()) return {};
+  const auto is_unknown = [](const Json& partition) { return !number(partition, "copies"); };
+  if (partitions.empty() || std::ranges::any_of(partitions, is_unknown)) return {};
   std::uint64_t fewest = whole_number(partitions.front(), "copies");
   for (const Json& partition : partitions)
     fewest = std::min(fewest, whole_number(partition, "copies"));
@@ -137,7 +138,7 @@ std::string copies_words(const Json& status) {
 // Partitions with the same hosts share a row. The rows with the fewest copies come first.
 std::string partitions_table(const Json& status) {
   struct Row {
-    std::uint64_t copies;
+    std::optional<double> copies;  // Null in an outdated status.
     std::string hosts;
     std::string computed_by;
     Json names = Json::array();
@@ -149,7 +150,7 @@ std::string partitions_table(const Json& status) {
     const Json& hosts = list(partition, "hosts");
     const Json& computing = list(partition, "computed_by");
     const bool is_cut = computing == hosts && copies > hosts.size();
-    const Row fresh{copies, names_cell(hosts, copies),
+    const Row fresh{number(partition, "copies"), names_cell(hosts, copies),
                     names_cell(computing, computing.size()) + (is_cut ? ", ..." : "")};
     auto row = std::ranges::find_if(rows, [&](const Row& each) {
       return each.hosts == fresh.hosts && each.computed_by == fresh.computed_by;
@@ -164,8 +165,8 @@ std::string partitions_table(const Json& status) {
   Table table(
       {{"partitions"}, {"samples", kRight}, {"copies", kRight}, {"held by"}, {"computed by"}});
   for (const Row& row : rows) {
-    table.add({names_cell(row.names, row.names.size()), cat(row.samples), cat(row.copies),
-               row.hosts, row.computed_by});
+    table.add({names_cell(row.names, row.names.size()), cat(row.samples),
+               row.copies ? fixed(*row.copies, 0) : "?", row.hosts, row.computed_by});
   }
   return "\n" + table.text();
 }
@@ -236,6 +237,7 @@ struct WorkerGroup {
   std::size_t idle = 0;
   std::size_t late = 0;
   std::size_t catching_up = 0;
+  std::size_t unknown = 0;           // The status is outdated.
   std::optional<double> share = {};  // of all samples so far
   std::optional<double> samples_per_second = {};
   double waiting_seconds = 0;
@@ -274,6 +276,7 @@ std::vector<WorkerGroup> worker_groups(const Json& status, bool by_machine) {
     if (field(worker, "idle") == true) ++group.idle;
     if (field(worker, "state") == "late") ++group.late;
     if (field(worker, "state") == "catching_up") ++group.catching_up;
+    if (field(worker, "state") == "unknown") ++group.unknown;
     group.has_alert |= alerted.contains(rank);
   }
   return groups;
@@ -287,7 +290,8 @@ std::string absence_words(const WorkerGroup& group) {
   return joined_words(
       {some(group.unready, "not ready", "not ready"), some(group.gone, "away", "away"),
        some(group.idle, "idle", "idle"), some(group.late, "late", "late"),
-       some(group.catching_up, "catching up", "catching up")},
+       some(group.catching_up, "catching up", "catching up"),
+       some(group.unknown, "unknown", "unknown")},
       ", ");
 }
 
@@ -511,7 +515,9 @@ std::string status_report(const Json& status) {
   }
   const std::optional<double> saved = number(status, "checkpoint_age_seconds");
   line("run", {text(status, "run")});
-  line("phase", {text(status, "phase")});
+  const std::optional<double> age = number(status, "age_seconds");
+  line("phase", {text(status, "phase"),
+                 age ? cat("the last status is ", rough_duration(*age), " old") : ""});
   line("elapsed", {rough_duration(number(status, "seconds").value_or(0))});
   line("progress", {progress_words(status), step_words(status), time_left_words(status)});
   line("speed", {speed_words(status)});
@@ -564,6 +570,7 @@ std::vector<std::string> AlertFilter::news(const Json& status) {
     const std::string key =
         cat(text(alert, "kind"), " ", rank.value_or(-1), " ", at, at > 0 ? "" : what);
     if (!known.insert(key).second || known_.contains(key)) continue;
+    if (text(alert, "kind") == "outdated") continue;  // An election needs no line in a log.
     // A machine that joins does not repeat the troubles that are over.
     if (!has_begun_ && field(alert, "active") == false) continue;
     const std::string fix = text(alert, "fix");

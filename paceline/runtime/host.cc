@@ -37,6 +37,7 @@ namespace {
 namespace agent = core::agent;
 
 constexpr Duration kLookAround = std::chrono::milliseconds(200);
+constexpr Duration kOutdatedEvery = std::chrono::seconds(1);
 constexpr Duration kMinSleep = std::chrono::milliseconds(1);  // Less is noise of the clocks.
 constexpr Duration kLookAtLogs = std::chrono::seconds(10);
 constexpr Duration kPieceTimeout = std::chrono::seconds(60);      // for one piece of a checkpoint
@@ -77,6 +78,8 @@ struct Progress {
   std::shared_ptr<const core::RunStats> stats;
   report::Frame frame;
   std::optional<double> setup_seconds;
+  Time framed{};     // Arrival of `frame`.
+  Duration pause{};  // Extra delay of the next frame, which spares a slow link.
 };
 
 // A Host feeds an Agent, and carries out its outputs. It decides nothing about the run.
@@ -117,6 +120,8 @@ class Host {
   void take(Fetcher::News news);
   void take(std::shared_ptr<const core::RunStats> stats);
   void show(report::Frame frame);
+  std::optional<report::Outdated> judge_status() const;
+  void watch_status();
   void follow_the_map();
   void write_map();
   Status write_access();
@@ -153,6 +158,7 @@ class Host {
   std::string listed_;                 // Content of processes.json.
   Duration slept_ = os::time_slept();  // As far as the agent knows.
   Time looked_around_{};
+  Time outdated_shown_{};
   bool is_map_written_ = true;
   Time map_due_{};  // Earliest time to write map.json again.
   Time signalled_ = -kSameSignal;
@@ -321,7 +327,9 @@ void Host::take(Fetcher::News news) {
     }
   }
   for (report::Frame& frame : merge_frames(std::move(fresh))) show(std::move(frame));
-  if (!news.frames.empty() && options_.on_pause) options_.on_pause(news.delay);
+  if (news.frames.empty()) return;
+  progress_.pause = news.delay;
+  if (options_.on_pause) options_.on_pause(news.delay);
 }
 
 void Host::take(std::shared_ptr<const core::RunStats> stats) {
@@ -333,10 +341,42 @@ void Host::take(std::shared_ptr<const core::RunStats> stats) {
 }
 
 void Host::show(report::Frame frame) {
+  progress_.frame = {frame.began, frame.seconds, view_.with_hosts(frame.status)};
+  progress_.framed = now();
+  progress_.pause = {};
+  watch_status();
   handler_.see(frame);
   frame.status = view_.complete(std::move(frame.status));
   if (options_.on_frame) options_.on_frame(frame);
-  progress_.frame = {frame.began, frame.seconds, std::move(frame.status)};
+}
+
+// A coordinator without a lease still makes frames, so their age alone does not tell.
+std::optional<report::Outdated> Host::judge_status() const {
+  if (view_.map->ended) return std::nullopt;
+  const double since = view_.outdated ? view_.outdated->since : progress_.frame.seconds;
+  const double age = to_seconds(now() - progress_.framed);
+  if (!agent_.has_majority()) return view_.describe_wait(since, age);
+  const std::string phase = report::text(progress_.frame.status, "phase");
+  const bool expects_frames = !phase.empty() && phase != "starting" && phase != "done";
+  const bool is_silent = age > report::kMaxStatusSeconds + to_seconds(progress_.pause);
+  return expects_frames && is_silent ? std::optional(report::silence_since(since, age))
+                                     : std::nullopt;
+}
+
+// While the status is outdated, this host repeats the last frame with that mark.
+void Host::watch_status() {
+  const bool has_changed = view_.outage != agent_.outage();
+  if (has_changed) view_.outage = agent_.outage();
+  std::optional<report::Outdated> outdated = judge_status();
+  if (!has_changed && outdated.has_value() == view_.outdated.has_value() &&
+      (!outdated || now() - outdated_shown_ < kOutdatedEvery))
+    return;
+  view_.outdated = std::move(outdated);
+  outdated_shown_ = now();
+  handler_.see(view_);
+  const report::Frame& last = progress_.frame;
+  if (view_.outdated && !last.status.is_null() && options_.on_frame)
+    options_.on_frame({last.began, last.seconds, view_.complete(last.status)});
 }
 
 // ---- what follows from the map ----
@@ -397,6 +437,7 @@ Status Host::announce() {
 
 void Host::keep_house() {
   follow_the_map();
+  watch_status();
   write_map();
   if (options_.is_watched && options_.is_watched()) fetcher_.watch_all_workers();
   const Time before = std::exchange(looked_around_, now());
@@ -591,7 +632,7 @@ HostResult Host::result() {
                                                    options_.config.unit());
     if (!adopted) notice(to_string(adopted.error()));
     if (adopted && !adopted->empty() && !has_led && exit_->exit_code != ExitCode::Ok &&
-        exit_->remote_model.empty()) {
+        exit_->remote_model.empty() && !exit_->is_cut_off) {
       notice(cat("this machine's newest model is in ", adopted->string()));
     }
   }
@@ -613,7 +654,8 @@ HostResult Host::result() {
                     .has_led = has_led,
                     .has_finished = exit_->has_finished,
                     .is_script_cut_short = exit_->is_script_cut_short,
-                    .remote_model = exit_->remote_model};
+                    .remote_model = exit_->remote_model,
+                    .is_cut_off = exit_->is_cut_off};
   if (const auto why = result.error ? refusals_.take_reason_of_main() : std::nullopt) {
     result.error = {result.error->code, *why};
   } else if (result.error && result.error->fix.empty()) {

@@ -75,6 +75,7 @@ struct HostResult {
   bool has_finished = false;                              // See core::agent::Exit.
   bool is_script_cut_short = false;                       // The same.
   std::string remote_model = {};                          // The same.
+  bool is_cut_off = false;                                // The same.
   std::vector<std::string> refusals = {};                 // Lines that the user has not seen yet.
   std::optional<core::RemoteBestModel> remote_best = {};  // The best one among the other hosts.
 };

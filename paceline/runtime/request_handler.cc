@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/cluster/agent.h"
 #include "paceline/net/address.h"
 #include "paceline/os/machine.h"
 #include "paceline/protocol/messages.h"
@@ -69,6 +70,7 @@ void RequestHandler::take(Question question) {
 void RequestHandler::see(View view) {
   thread_.submit([this, view = std::move(view)] {
     view_ = view;
+    if (!view_.outage) turned_away_.clear();
     write_status();
     answer_long_polls();
   });
@@ -150,6 +152,10 @@ void RequestHandler::answer_long_polls() {
 
 // Answers the question and returns true, unless this host leads or has led the run to its end.
 bool RequestHandler::sends_elsewhere(const Question& question) {
+  if (view_.outage && !view_.map->ended) {
+    reply(question, refusal(agent::refusal_during(*view_.outage)));
+    return true;
+  }
   const std::optional<HostId> leader = view_.map->ended ? view_.map->leader : view_.leader;
   if (leader == view_.self) return false;
   reply(question, leader ? redirect(*leader, question.caller)
@@ -241,6 +247,12 @@ void RequestHandler::answer(const Question& question, AskJoin join) {
     return reply(question, refusal({Code::InvalidArgument,
                                     cat("the run does not take this machine: ", fits.error().what),
                                     fits.error().fix}));
+  }
+  const std::string& address = question.caller.address;
+  if (view_.outage && turned_away_.size() < kMaxProbes && turned_away_.insert(address).second) {
+    options_.on_notice(cat(join.offer.name, " (", address,
+                           ") cannot join a run without a majority. If it has restarted, the run "
+                           "has lost its vote"));
   }
   if (sends_elsewhere(question)) return;
   std::erase_if(probes_, [](const auto& probe) {

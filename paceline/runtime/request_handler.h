@@ -5,6 +5,7 @@
 #include <future>
 #include <list>
 #include <memory>
+#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -77,6 +78,7 @@ class RequestHandler {
   // Questions that wait for the next frame or view. A coordinator makes two frames a second.
   std::vector<std::pair<Question, AskFrames>> long_polls_;
   std::shared_ptr<const core::RunStats> stats_;
+  std::set<std::string> turned_away_;    // Addresses that have tried to join during this outage.
   std::list<std::future<void>> probes_;  // Each tries the address of a host that wants to join.
   ComputeThread thread_;
 };

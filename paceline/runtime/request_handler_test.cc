@@ -209,7 +209,9 @@ TEST_F(RequestHandlerTest, AFollowerGivesTheLeadersStatusOrElseItsOwn) {
   EXPECT_EQ(status.dump().find(kToken), std::string::npos);
   leader_.reset();
   EXPECT_EQ(ask_for_status(follower_.invitation()).value()["step"], 5);
-  follower_.handler->see(View{1, map_, std::nullopt});
+  View alone{1, map_, std::nullopt};
+  alone.outdated = alone.describe_wait(0, 4);
+  follower_.handler->see(alone);
   EXPECT_EQ(ask_for_status(follower_.invitation()).value()["phase"], "waiting");
 }
 

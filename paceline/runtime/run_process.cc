@@ -164,16 +164,18 @@ std::function<Status(const core::Save&)> RunProcess::model_cache() {
     std::filesystem::create_directory(folder().cached_model(), error);
     // One copy for each host is enough.
     const os::Fd lock = os::open_to_read(folder().cached_model());
-    if (!os::try_lock(lock) ||
-        store::newest_progress(folder().cached_model()).value_or(0) >= save.checkpoint.samples)
-      return {};
+    if (!os::try_lock(lock)) return {};
+    const std::vector folders{folder().cached_model()};
+    const core::SavedProgress had = store::find_newest_checkpoint(folders).progress;
+    const core::SavedProgress has = save.checkpoint.saved_progress();
+    if (std::tie(has.weights, has.optimizer) <= std::tie(had.weights, had.optimizer)) return {};
     const auto path = store::write_checkpoint(folder().cached_model(), save, config_.unit());
     if (!path) {
       log(core::Level::Warning, to_string(path.error()));
       return fail(path.error());
     }
     store::remove_old_checkpoints(folder().cached_model(), 1, {});
-    send(core::agent::CacheSaved{save.checkpoint.saved_progress()});
+    send(core::agent::CacheSaved{has});
     return {};
   };
 }

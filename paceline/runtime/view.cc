@@ -92,11 +92,38 @@ std::string View::with_machine(const std::string& text, core::Topic topic) const
   return cat(machines[*topic.rank], ": ", text);
 }
 
-Json View::complete(Json status) const {
-  if (!status.is_object()) return status;
-  if (!leader && !map->ended) status["phase"] = "waiting";
-  status["hosts"] = hosts_json(*map, leader);
+Json View::with_hosts(Json status) const {
+  if (status.is_object()) status["hosts"] = hosts_json(*map, leader);
   return status;
+}
+
+Json View::complete(Json status) const {
+  status = with_hosts(std::move(status));
+  if (!outdated || !status.is_object()) return status;
+  report::mark_as_outdated(status, *outdated);
+  if (outdated->cause == report::Outdated::Cause::Silence) return status;  // The map is current.
+  for (Json& host : status["hosts"]) {
+    const HostId id = report::whole_number<HostId>(host, "id");
+    if (id == self || host["presence"] != "active") continue;
+    if (!outage) host["presence"] = "unknown";
+    if (outage && std::ranges::binary_search(outage->silent, id)) host["presence"] = "silent";
+  }
+  return status;
+}
+
+report::Outdated View::describe_wait(double since, double age_seconds) const {
+  using Cause = report::Outdated::Cause;
+  if (!outage) {
+    return {Cause::NoLeader, "the run has no leader with a majority now",
+            "An election takes a few seconds", since, age_seconds};
+  }
+  report::Outdated wait{Cause::NoMajority, outage->cause, outage->advice, since, age_seconds};
+  const std::vector<std::string> machines = names().of_workers;
+  for (const core::agent::Host& host : map->hosts) {
+    if (host.offer.workers > 0 && !std::ranges::binary_search(outage->silent, host.id))
+      wait.reached.insert(machines[host.first_worker]);
+  }
+  return wait;
 }
 
 Json View::map_json() const {

@@ -5,10 +5,10 @@
 #include <optional>
 #include <string>
 
-#include "paceline/cluster/cluster_map.h"
+#include "paceline/cluster/io.h"
 #include "paceline/core/topic.h"
 #include "paceline/net/gateway.h"
-#include "paceline/report/json_field.h"
+#include "paceline/report/outdated.h"
 #include "paceline/runtime/job.h"
 
 namespace paceline::runtime {
@@ -17,8 +17,10 @@ namespace paceline::runtime {
 struct View {
   HostId self = 0;
   std::shared_ptr<const core::agent::ClusterMap> map;
-  std::optional<HostId> leader = {};             // Null while this host hears none.
-  std::map<HostId, std::string> addresses = {};  // See Admission::addresses.
+  std::optional<HostId> leader = {};               // Null while this host hears none.
+  std::map<HostId, std::string> addresses = {};    // See Admission::addresses.
+  std::optional<core::agent::Outage> outage = {};  // See Agent::outage().
+  std::optional<report::Outdated> outdated = {};   // Set while the last frame is not the present.
 
   bool leads() const { return leader == self; }
   // Returns the address at which to dial `host`. It is empty if `host` only dials out.
@@ -28,8 +30,11 @@ struct View {
   // A coordinator speaks of ranks, and the user thinks of machines. In a run of several hosts, this
   // turns "worker 1 is out" into "gpubox: worker 1 is out", if the topic names the worker.
   std::string with_machine(const std::string& text, core::Topic topic) const;
-  // Adds the hosts to a coordinator's status. Without a leader the phase becomes "waiting".
+  report::Json with_hosts(report::Json status) const;  // Adds them to a coordinator's status.
+  // Returns the status that people see: with the hosts, and marked if it is outdated.
   report::Json complete(report::Json status) const;
+  // Describes the time without a leader or a majority. See report::Outdated for the arguments.
+  report::Outdated describe_wait(double since, double age_seconds) const;
   report::Json map_json() const;  // Without secrets.
 };
 

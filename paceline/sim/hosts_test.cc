@@ -234,6 +234,50 @@ TEST(FiveHosts, TrainOnOneSideWhenAHostChangesSidesInACut) {
   }
 }
 
+// Hosts 1 and 3 hold partition 1. Hosts 4 and 5 are the same machines after a power failure.
+TestScenario two_groups() {
+  TestScenario scenario = model_on(4);
+  scenario.run.code = "frc:s=1";
+  scenario.run.optimizer.name = "adam";
+  scenario.run.data_partitions = 2;
+  scenario.partition_sizes = {40, 40};
+  scenario.dataset_size = 80;
+  scenario.run.quorum = {.machines = 4, .timeout = seconds(60)};
+  scenario.agent.min_machines = 4;
+  scenario.agent.join_timeout = seconds(60);
+  for (Site site = 0; site < 4; ++site) scenario.hosts[site].partitions = {site % 2};
+  return scenario;
+}
+
+HostFault power_failure(Site site) {
+  return {.site = site, .at = seconds(10), .is_ruthless = true};
+}
+
+TEST(FourHosts, AdmitTheLostHalfAgainIfTheLeaderIsLeft) {
+  TestScenario scenario = two_groups();
+  const std::vector<float> undisturbed = run_well(scenario).parameters;
+  scenario.host_faults = {power_failure(1), power_failure(3)};
+  for (int host = 0; host < 2; ++host)
+    scenario.hosts.push_back({.joins = seconds(50), .partitions = {1}});
+  const SimResult result = run_well(scenario);
+  EXPECT_EQ(result.exit_code, 0) << result.why;
+  EXPECT_EQ(result.parameters, undisturbed);
+}
+
+// The checker demands the optimizer's state from a master that gives up.
+TEST(FourHosts, GiveUpWithoutAMajorityAtTheDeadlineForAPartition) {
+  for (const std::vector<Site>& lost : {std::vector<Site>{1, 2, 3}, {0, 2}}) {
+    TestScenario scenario = two_groups();
+    scenario.run.servers = 2;
+    for (const Site site : lost) scenario.host_faults.push_back(power_failure(site));
+    scenario.limit = seconds(10 + 60 + 20);
+    const SimResult result = run(scenario);
+    EXPECT_EQ(result.failure, "");
+    EXPECT_EQ(result.exit_code, 4);
+    EXPECT_THAT(result.why, ::testing::HasSubstr("cannot reach a majority"));
+  }
+}
+
 // Host 1 is twice as fast, so it has trained more when the two meet.
 TEST(TwoHosts, BothGoOnAloneAndTheBetterOneStays) {
   lockstep::Setup setup = script_on(2, 300);

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -119,3 +120,38 @@ def test_a_run_outlives_its_master(hosts, tmp_path):
     run.ask(leader, "stop", "--key", run.run_folder(0) / "owner.key")
     run.exit_codes(1, 2, 3, 4, 5)
     run.check_against_one_machine(leader)
+
+
+@pytest.mark.full
+@six_hosts
+def test_a_host_without_a_majority_says_so_and_its_command_resumes_with_the_optimizer_state(hosts, tmp_path):
+    """Without checkpoints, only the master's servers have the state of Adam."""
+    run = PartitionedRun(hosts, tmp_path, "--set=optimizer.name=adam", "--set=optimizer.lr=0.003")
+    endless = ["--set=train.samples=100_000_000", "--set=run.checkpoint_every=0"]
+    run.begin([1, 2], "--sync", "bsp", *endless, *run.training)
+    run.wait_for_updates(0)
+    for i in (1, 2):
+        hosts.power_off(i)
+    run.wait_for("the partitions", lambda: "no host in reach holds partitions 1, 2, 4, 5" in run.errors(0))
+    status = run.status(0)
+    assert (status["phase"], status["samples_per_second"]) == ("waiting", None)
+    assert [host["presence"] for host in status["hosts"]] == ["active", "silent", "silent"]
+    assert [partition["copies"] for partition in status["partitions"]] == [1, 0, 0, 1, 0, 0]
+
+    hosts.plug(1, "up")
+    run.join(1, *run.own_options(1))
+    run.wait_for("the refusal", lambda: "cannot reach a majority" in run.errors(1))
+    run.wait_for("the notice", lambda: "cannot join a run without a majority" in run.errors(0))
+    for i in (0, 1):
+        run.processes[i].send_signal(signal.SIGINT)
+    assert run.exit_codes(0, 1)[0] == 130
+
+    command = re.search(r"to go on, type: paceline (.+)", run.errors(0))[1]
+    run.start(0, *shlex.split(command), f"--set=train.samples={(status['version'] + 30) * STEP}")
+    run.key = run.wait_for("an invitation", lambda: re.search(r"paceline join (\S+)", run.errors(0)))[1]
+    hosts.plug(2, "up")
+    for i in (1, 2):
+        run.join(i, *run.own_options(i))
+    assert run.exit_codes(0, 1, 2) == [0, 0, 0]
+    assert "resuming from" in run.errors(0)
+    run.check_against_one_machine(0)

@@ -93,7 +93,7 @@ function partitionsOf(run, isCompared) {
   const columns = [
     ["Partitions", (row) => named(row.slice(0, PARTITIONS_NAMED).map(({ name }) => name), row.length)],
     ["Samples", (row) => countText(sum(row.map(({ samples }) => samples)))],
-    ["Living copies", ([{ copies, max_copies: max }]) => el(`span.state.${copies === 0 ? "bad" : copies === 1 && max > 1 ? "warn" : "good"}`, copies > 0 ? countText(copies) : "none")],
+    ["Living copies", ([{ copies, max_copies: max }]) => el(`span.state.${copies === null ? "quiet" : copies === 0 ? "bad" : copies === 1 && max > 1 ? "warn" : "good"}`, copies > 0 ? countText(copies) : copies === 0 ? "none" : "unknown")],
     ["Held by", ([{ hosts, copies }]) => named(listOf(hosts), copies)],
     ["Computed by", ([{ computed_by: computing, copies }]) => named(listOf(computing)) + (listOf(computing).length === HOSTS_LISTED && copies > HOSTS_LISTED ? ", …" : "")],
   ];

@@ -4,9 +4,10 @@ const ROWS_SHOWN = 8;
 
 function machineCell(run, worker, isLive) {
   const hasAlert = listOf(run.status.alerts).some((alert) => alert.rank === worker.rank && alert.active !== false);
-  const tone = isAbsent(run, worker) ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
+  const isUnknown = worker.state === "unknown";  // The status is outdated.
+  const tone = isAbsent(run, worker) || isUnknown ? "quiet" : hasAlert ? "warn" : isLive && !isOver(run) ? "good" : "quiet";
   const absence = isNumber(worker.heard_seconds) || worker.steps > 0 ? "left" : "not ready yet";
-  const state = isAbsent(run, worker) ? absence : worker.idle ? "idle" : hasAlert && "see the alert";
+  const state = isAbsent(run, worker) ? absence : isUnknown ? "no contact" : worker.idle ? "idle" : hasAlert && "see the alert";
   const stall = isLive && !isOver(run) && isBehind(worker) && el("span.note", worker.state.replace("_", " "));
   const name = run.workerName(worker.rank);
   const notes = [!new RegExp(`(#|^worker )${worker.rank}$`).test(name) && `worker ${worker.rank}`, !name.startsWith(worker.host) && worker.host, state];

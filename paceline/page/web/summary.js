@@ -10,7 +10,7 @@ const MODE_NAMES = new Map([
   ["alone", "One worker alone"], ["synchronous", "Synchronous data-parallel"], ["local", "Local SGD"],
 ]);
 
-const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition"].includes(alert.kind);
+const isGrave = (alert) => ["lost", "loss", "checkpoint", "partition", "majority"].includes(alert.kind);
 const isSilent = (run) => run.staleSeconds > SILENT_AFTER_SECONDS && run.status.phase === "training";
 
 // Returns the run's state as a word and a tone.
@@ -23,12 +23,12 @@ function stateOf(run, page) {
   if (page.trouble) return ["No connection", "warn"];
   if (isSilent(run)) return ["Silent", "warn"];
   const phase = String(run.status.phase ?? "starting");
-  return [phase.charAt(0).toUpperCase() + phase.slice(1), phase === "waiting" ? "warn" : "good.live"];
+  return [phase.charAt(0).toUpperCase() + phase.slice(1), ["waiting", "silent"].includes(phase) ? "warn" : "good.live"];
 }
 
 function subtitle(run) {
   const { model, data, servers, seed, resumed } = run.summary ?? {};
-  const present = run.workers.filter((worker) => worker.present !== false).length;
+  const present = run.workers.filter((worker) => worker.present !== false && worker.state !== "unknown").length;
   const all = run.workers.length || run.summary?.workers;
   return [
     model && (data ? `${model} on ${data}` : model),

@@ -337,12 +337,16 @@ void Server::introduce_state() {
   for (const protocol::Decide& decide : last_) out_.send(kCoordinator, decide);
 }
 
+const protocol::RunProgress& Server::progress() const {
+  return last_.empty() ? first_progress_ : last_.back().progress;
+}
+
 protocol::Register Server::registration() const {
   protocol::Register server{.process_id = options_.process_id,
                             .address = options_.address,
                             .decided = decided_,
                             .version = version_,
-                            .progress = last_.empty() ? first_progress_ : last_.back().progress,
+                            .progress = progress(),
                             .generation = options_.generation,
                             .term = coordinator_.term,
                             .coding = configure_.coding,
@@ -405,7 +409,9 @@ void Server::take(NodeId from, const protocol::FetchOptimizer& request) {
 }
 
 void Server::give_state(NodeId to, std::uint64_t number) {
-  out_.send(to, protocol::ShardState{number, version_, shard_.scalars()},
+  out_.send(to,
+            protocol::ShardState{number, version_, shard_.scalars(), configure_.optimizer_configs,
+                                 progress()},
             shard_.parameters_and_state());
 }
 

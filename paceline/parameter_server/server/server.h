@@ -101,6 +101,7 @@ class Server {
   void report(HeldPush& held);
   void report_again();
   void tell_decided();
+  const protocol::RunProgress& progress() const;
   protocol::Register registration() const;
   void introduce();
   void introduce_state();

@@ -14,7 +14,7 @@ namespace paceline::core::ps {
 
 // What a worker has for its script since the script last looked.
 struct ForScript {
-  bool is_state_wanted = false;  // The coordinator asks for the script's state.
+  bool is_state_wanted = false;  // A checkpoint needs the script's state.
   Payload first_state;           // The state to load before the first step, or null.
   // The answer to FetchOptimizer. It has only shards and scalars.
   std::optional<Checkpoint> optimizer = {};
@@ -39,7 +39,7 @@ class ScriptStateClient {
   bool awaits_first_state() const { return first_ == First::Asked; }
   void take(const protocol::ScriptState& state);
   void take(const protocol::Chunk& chunk, const Payload& payload);
-  void take(const protocol::FetchScriptState&) { news_.is_state_wanted = true; }
+  void ask_script() { news_.is_state_wanted = true; }
   void give(const Payload& state);
   void take(const protocol::ChunksTaken& taken);
 

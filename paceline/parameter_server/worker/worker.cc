@@ -37,6 +37,10 @@ void Worker::on(const Received& received) {
   if (is_coordinator) session_.hear(out_.now());
   if (is_server && std::holds_alternative<protocol::Parameters>(received.message))
     stay_->pull_timer.add(out_.now(), received);
+  if (const auto* head = std::get_if<protocol::ShardState>(&received.message);
+      head != nullptr && from.role == Role::Server) {
+    save(collector_.take(from.index, *head, payload));  // It needs no incarnation.
+  }
   const auto route = [&]<typename Message>(const Message& message) {
     if constexpr (std::is_same_v<Message, protocol::Ping>) {
       out_.send(from, protocol::Pong{message.number});
@@ -80,6 +84,7 @@ void Worker::on(const PeerDown& down) {
     return change_link(SessionEvent::LinkDown);
   }
   if (!links_.set(down.node, false, out_.now())) return;
+  collector_.abandon();
   if (stay_) stay_->shards.link_lost(down.node.index);  // Another process may take its place.
   out_.log(Level::Warning, cat("lost ", to_string(down.node), ": ", down.why));
 }
@@ -156,6 +161,7 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
   if (!encoder) return paceline::fail(encoder.error());
   options_.trainer.start = welcome.start;  // A new coordinator may learn it from this worker.
   backoff_.reset(out_.now());
+  collector_.abandon();
   links_.connect(welcome.shards, out_);
   script_.use_servers(welcome.shards);
   stay_.emplace(Stay{welcome.incarnation, std::move(encoding), std::move(*encoder),
@@ -426,6 +432,7 @@ void Worker::on(const FromScript& said) {
     if (session_.is_ready()) script_.ask_servers();
   } else if (std::holds_alternative<protocol::ScriptState>(said.message)) {
     if (session_.is_welcome()) script_.give(said.payload);
+    collector_.take_script_state(said.payload);
   } else if (stay_) {
     out_.send(kCoordinator, said.message);
   }
@@ -454,9 +461,18 @@ void Worker::from_coordinator(const protocol::FetchWeights& wanted) {
 }
 
 // The driver finishes the write before the process ends.
+void Worker::save(std::optional<Checkpoint> checkpoint) {
+  if (checkpoint) out_.emit(Save{Save::When::Running, std::move(*checkpoint)});
+}
+
+// The weights come first, because a server may never answer.
 void Worker::on(const SaveNow&) {
-  if (auto checkpoint = cached_.checkpoint())
-    out_.emit(Save{Save::When::Running, std::move(*checkpoint)});
+  std::optional<Checkpoint> weights = cached_.checkpoint();
+  if (!weights) return;
+  save(weights);
+  if (collector_.is_open()) return;
+  collector_.begin(std::move(*weights), options_.trainer.has_script_state);
+  if (collector_.is_open() && options_.trainer.has_script_state) script_.ask_script();
 }
 
 // ---- the end ----
@@ -464,15 +480,15 @@ void Worker::on(const SaveNow&) {
 void Worker::from_coordinator(const protocol::Finish& finish) { stop(ExitCode::Ok, finish.why); }
 
 void Worker::on(const StopRequested& request) {
-  if (request.saves_cache) on(SaveNow{});
+  if (request.saves_cache) save(cached_.checkpoint());
   leaving_ = {request, out_.now()};
-  if (!request.drains) return leave(false);
   leave_if_drained();
 }
 
 // The worker leaves when every server holds what it has begun, or when that takes too long.
 void Worker::leave_if_drained() {
-  if (!leaving_) return;
+  if (!leaving_ || (leaving_->stop.saves_cache && collector_.is_open())) return;
+  if (!leaving_->stop.drains) return leave(false);
   const bool works = stay_ && (slot_.has_work() || stay_->shards.holds_push());
   if (works && session_.is_linked() && out_.now() - leaving_->since <= kDrainDeadline) return;
   leave(!works);

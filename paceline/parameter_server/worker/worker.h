@@ -11,6 +11,7 @@
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/parameter_server/quantization/pull_decoder.h"
 #include "paceline/parameter_server/worker/cached_model.h"
+#include "paceline/parameter_server/worker/checkpoint_collector.h"
 #include "paceline/parameter_server/worker/compute_slot.h"
 #include "paceline/parameter_server/worker/pull_timer.h"
 #include "paceline/parameter_server/worker/script_state_client.h"
@@ -101,7 +102,7 @@ class Worker {
   void from_coordinator(const protocol::Lease& lease);
   void from_coordinator(const protocol::Dropped& dropped);
   void from_coordinator(const protocol::FetchWeights& wanted);
-  void from_coordinator(const protocol::FetchScriptState& request) { script_.take(request); }
+  void from_coordinator(const protocol::FetchScriptState&) { script_.ask_script(); }
   void from_coordinator(const protocol::ChunksTaken& taken) { script_.take(taken); }
   void from_coordinator(const protocol::ScriptState& state);
   void from_coordinator(const protocol::Chunk& chunk, const Payload& payload);
@@ -135,6 +136,7 @@ class Worker {
   void step_aside_if_cut_off();
   void ask_servers_again();
   void ask_for_samples();
+  void save(std::optional<Checkpoint> checkpoint);
   void leave_if_drained();
   void leave(bool has_pushed);
   void fail(ExitCode exit_code, const std::string& why);
@@ -151,6 +153,7 @@ class Worker {
   WorkerOptions options_;
   BufferPool& pool_;
   CachedModel cached_;
+  CheckpointCollector collector_{out_, links_};
   ScriptStateClient script_{out_, links_, pool_, options_.trainer.parameter_count()};
 };
 

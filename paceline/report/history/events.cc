@@ -83,8 +83,8 @@ void EventLog::compare(const Json& before, const Json& status, double now, doubl
   const std::string phase = text(status, "phase");
   const std::string phase_before = text(before, "phase");
   // A new coordinator starts without workers, although none has left.
-  const bool has_trained =
-      phase_before == "training" || (phase_before == "waiting" && last_seconds_ > 0);
+  const bool has_trained = phase_before == "training" || phase_before == "silent" ||
+                           (phase_before == "waiting" && last_seconds_ > 0);
   if (is_starting(status) && has_trained) add_coordinator(last_seconds_);
   // It is not news that workers are there at the first step, and that they go at the end.
   const bool list_grows = number(before, "other_workers") && !number(status, "other_workers");

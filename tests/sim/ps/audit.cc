@@ -223,6 +223,7 @@ std::string Audit::see_send(Pid pid, const core::Send& send) {
   } else if (const auto* head = std::get_if<protocol::Parameters>(&send.message)) {
     return updates_.served(node.index, *head, send.payload);
   } else if (const auto* state = std::get_if<protocol::ShardState>(&send.message)) {
+    if (!send.payload && send.to != kCoordinator) return {};  // A new server has nothing to give.
     return updates_.served(node.index, {.version = state->version}, send.payload);
   }
   return {};

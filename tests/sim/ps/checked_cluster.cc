@@ -150,6 +150,30 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     restores_.see_end(pid);
   }
 
+  void on_agent_exit(Site site) override {
+    CheckedHosts::on_agent_exit(site);
+    if (hosts_.agent_at(site).outage()) check_saved_optimizer(site);
+  }
+
+  // A worker must fetch the state from the servers. One that has saved its weights can do that.
+  void check_saved_optimizer(Site site) {
+    const core::agent::ClusterMap& map = hosts_.map(site);
+    const Disk& disk = hosts_.disk(site);
+    if (!disk.cached || map.ended || !test_.faults.empty()) return;
+    std::vector<Version> versions;
+    for (Pid pid = 0; pid < processes_.size(); ++pid) {
+      const auto* server = std::get_if<std::unique_ptr<core::ps::Server>>(&processes_[pid].role);
+      if (server != nullptr && is_alive(pid) && topology_.site_of(pid) == site)
+        versions.push_back((*server)->version());
+    }
+    if (versions.empty() || std::ranges::count(versions, versions[0]) != std::ssize(map.shards))
+      return;
+    if (versions[0] > (disk.checkpoint ? disk.checkpoint->version : 0)) {
+      fail(cat("invariant 10: ", key_of(site), " gives up without the optimizer state of update ",
+               versions[0]));
+    }
+  }
+
   // ---- faults
 
   void plan_faults() {
