@@ -31,7 +31,8 @@ class Lanes {
     this.isLive = page.live;
     this.runs = page.runs.filter((run) => run.end > 0 && (run.detail || run.buckets.length));
     byId("lanes").hidden = !this.runs.length;
-    fill(byId("zoom-detail"), page.live ? "Now" : "Detail");
+    const isOutdated = page.runs.some((run) => isNumber(run.status.age_seconds));
+    fill(byId("zoom-detail"), !page.live ? "Detail" : isOutdated ? "Last known" : "Now");
     if (this.views.length !== this.runs.length) {
       this.views = this.runs.map(() => this.listenTo(new LaneView()));
       byId("lane-views").replaceChildren(...this.views.map((view) => view.element));
