@@ -42,6 +42,11 @@ def test_an_example_makes_each_step_once_and_saves(tmp_path, name, words, option
     assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["batches"] == steps
 
 
+def test_the_example_with_private_data_learns_the_classes_of_both_sites(tmp_path):
+    done = run(tmp_path, "private_data.py", "clothes", "accessories", options=["--sync", "bsp"])
+    assert "test accuracy 8" in done.stdout
+
+
 def test_a_script_goes_on_from_its_own_checkpoint(tmp_path):
     run(tmp_path, "fashion_mnist.py", "--epochs", "1", options=[])
     done = run(

@@ -28,6 +28,13 @@ def agree(
         dataset = PartitionedDataset(own, _ask_run(settings, sizes, is_private), is_private)
         if settings.is_main_now:
             process.logger.warning("paceline: %s", _describe(dataset))
+        if settings.local == 0 and len(dataset.sizes) > 1 and len(own) < settings.locals:
+            process.logger.warning(
+                "paceline: this host has %d workers, but each partition employs only one of them. "
+                "To employ all, give paceline.partitioned() at least %d named partitions",
+                settings.locals,
+                settings.locals,
+            )
         return dataset
     if sizes != {name: size for place, (name, size) in enumerate(earlier.sizes.items()) if place in earlier.own}:
         raise InvalidArgument(
