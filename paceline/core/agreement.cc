@@ -223,9 +223,9 @@ Status refuse_data(const Differences& found, const Profile& own, const Profile& 
                    bool is_partitioned) {
   if (is_partitioned) {
     return differs(found.text,
-                   "partitions with one name must be equal copies, and all hosts must number the "
-                   "classes alike. For an ImageFolder, create all class folders on each host, and "
-                   "pass allow_empty=True");
+                   "partitions with one name must be equal copies, so a random split needs a seed. "
+                   "All hosts must number the classes alike: for an ImageFolder, create all class "
+                   "folders on each host, and pass allow_empty=True");
   }
   if (own.machine == first.machine) {
     return differs("two workers on one machine have different training data",

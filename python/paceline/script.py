@@ -112,7 +112,7 @@ def partitioned(data: Any) -> Any:
     Dataset
         A map-style data set with the length of the whole set, in the order of the partitions' names. It can read only
         this host's samples. It keeps the attributes `classes`, `class_to_idx`, `column_names` and `features`.
-        Without a run, it is the concatenation of `data`.
+        Without a run, it is the concatenation of `data`, in the given order.
 
     Raises
     ------
@@ -126,6 +126,10 @@ def partitioned(data: Any) -> Any:
     >>> len(train_set)
     40
     """
+    if type(data).__name__.endswith("DatasetDict"):
+        raise InvalidArgument(
+            "paceline.partitioned() would train on all splits of a DatasetDict", 'give data["train"]'
+        )
     is_private = not isinstance(data, Mapping)
     own = checked_partitions({environment.machine_name(): data} if is_private else data)
     if not in_run():

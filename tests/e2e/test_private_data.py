@@ -51,6 +51,8 @@ paceline.prepare(
 )
 for epoch in paceline.epochs({epochs}):
     train(loader)
+    if paceline.is_main() and epoch == 0:  # As after a validation on its own data.
+        optimizer.param_groups[0]["lr"] /= 2
 """
 BY_RANK = f"[list({SIZES})[paceline.rank()]]"
 
@@ -70,7 +72,9 @@ def check_weights(folder, accumulation=1, ignored=-100):
         for end in range(size, size * (summary["batches"] + 1), size)
         for begin in range(end - size, end, 15)
     ]
-    job["train"](torch.utils.data.DataLoader(whole, batch_sampler=batches[: accumulation * summary["batches"]]))
+    job["train"](torch.utils.data.DataLoader(whole, batch_sampler=batches[:12]))
+    job["optimizer"].param_groups[0]["lr"] /= 2
+    job["train"](torch.utils.data.DataLoader(whole, batch_sampler=batches[12 : accumulation * summary["batches"]]))
     weights = safetensors.torch.load_file(folder / summary["model_file"])
     torch.testing.assert_close(weights, dict(job["model"].state_dict()), rtol=0, atol=2e-5)
     return summary

@@ -39,7 +39,14 @@ def test_without_a_run_it_is_the_concatenation():
 
 @pytest.mark.parametrize(
     "given, words",
-    [(Stream(), "map-style"), ({"a": []}, "no samples"), ({}, "no partition"), ({1: [0]}, "name 1"), ("/a", "str")],
+    [
+        (type("DatasetDict", (dict,), {})(train=[0], test=[1]), "all splits"),
+        (Stream(), "map-style"),
+        ({"a": []}, "no samples"),
+        ({}, "no partition"),
+        ({1: [0]}, "name 1"),
+        ("/a", "str"),
+    ],
 )
 def test_it_refuses_what_is_no_partition(given, words):
     with pytest.raises(InvalidArgument, match=words):

@@ -108,7 +108,7 @@ class GroupEncoder final : public PlainEncoder {
   GradientComputed make(Trainer& trainer, const Compute& compute,
                         const std::atomic<bool>& cancelled) override {
     GradientComputed computed = PlainEncoder::make(trainer, compute, cancelled);
-    if (!cancelled) computed.error = computed.problem;
+    if (!cancelled && computed.error.empty()) computed.error = computed.problem;
     return computed;
   }
 

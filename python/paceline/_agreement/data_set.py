@@ -30,9 +30,8 @@ def agree(
             process.logger.warning("paceline: %s", _describe(dataset))
         if settings.local == 0 and len(dataset.sizes) > 1 and len(own) < settings.locals:
             process.logger.warning(
-                "paceline: this host has %d workers, but each partition employs only one of them. "
-                "To employ all, give paceline.partitioned() at least %d named partitions",
-                settings.locals,
+                "paceline: a partition employs only one worker of a host. "
+                "So some stay idle, unless the scripts on this host have at least %d named partitions together",
                 settings.locals,
             )
         return dataset

@@ -13,11 +13,17 @@ from collections.abc import Callable
 import torch
 
 from paceline._base import saving
+from paceline._base.backend import ENDLESS
 from paceline._base.environment import Settings
 from paceline._state.replica import Replica
 from paceline._worker import Answer, PolicyWorker
 
 _TIMEOUT = 3600.0  # Seconds for the main script's validation.
+_ROUNDING = 1e-6
+_OTHER_RATES = (
+    "the hosts have set different learning rates, and the run has applied the highest one. "
+    "Change the rate only between two epochs, or alike on all hosts"
+)
 
 ENDED_EARLY = (
     "this script has ended before the main one, which needs its partitions, so it starts again. "
@@ -26,46 +32,62 @@ ENDED_EARLY = (
 
 
 class MainScript:
-    """The main script announces each step with its learning rates.
+    """The main script announces each of its pushes, with the learning rates.
 
-    The others wait for that only where a scheduler that takes a metric may have acted: in the first step of an epoch,
-    and after a call of their own. So a gradient code still tolerates a slow main worker in the other steps.
+    The others wait for that only where a validation may have changed the rates: in the first step of an epoch, and
+    after a call of a scheduler that takes a metric. So a gradient code still tolerates a slow main worker in the other
+    steps. There they compare their rates afterwards.
     """
 
     def __init__(
         self, worker: PolicyWorker, settings: Settings, replica: Replica, report: Callable[[str, str], None]
     ) -> None:
         self._worker, self._settings, self._replica, self._report = worker, settings, replica, report
-        self._announced: tuple[int, list[float]] | None = None
+        self._pushed: tuple[int, list[float]] | None = None  # The step and the rates of this script's last push.
         self._followed: list[int] = []  # Result of `_positions` when this script last took the rates.
 
-    def announce(self, step: int) -> None:
-        """The script begins this step."""
+    def before_push(self, step: int) -> None:
+        if not self._settings.is_main_now:
+            self._compare(step)
+            self._follow(step)
+        self._pushed = step, self._rates()
+        self.announce()
+
+    def announce(self) -> None:
+        """The main script repeats this while it waits, because a worker or a coordinator may have come since.
+
+        It may get no step before the others have made one. So they must not wait for its first push.
+        """
         if self._settings.is_main_now:
-            self._announced = step, [float(group["lr"]) for group in self._replica.optimizers[0].param_groups]
-            self.repeat()
+            self._worker.share_rates(*self._pushed or (ENDLESS, self._rates()))
 
-    def repeat(self) -> None:
-        """A worker or a coordinator may have come since."""
-        if self._announced:
-            self._worker.share_rates(*self._announced)
-
-    def follow_rates(self, step: int) -> None:
-        """The script is about to push its gradient of this step."""
+    def _follow(self, step: int) -> None:
         positions = self._positions()
-        if positions == self._followed or self._settings.is_main_now:
+        if positions == self._followed:
             return
         answer, main_step, rates = self._await(step, time.monotonic() + _TIMEOUT)
-        if answer is Answer.RETURN and main_step > step:  # The run has gone on without this push.
+        if answer is Answer.RETURN and main_step > step:  # The next push asks again.
             return
         self._followed = positions
         if answer is Answer.RETURN:
             self._set_rates(rates)
-        elif not self._settings.is_main_now:
+        elif answer is Answer.WAIT and not self._settings.is_main_now:
             self._report("main_rates", "a worker has waited in vain for the main worker's learning rate")
 
+    def _compare(self, step: int) -> None:
+        """Adopts the main script's newest rates, without waiting for this step's."""
+        if self._pushed is None:
+            return
+        (last_step, own), (_, main_step, rates) = self._pushed, self._worker.await_rates(0)
+        if main_step == step:
+            self._set_rates(rates)
+        elif main_step == last_step and not all(math.isclose(*pair, rel_tol=_ROUNDING) for pair in zip(own, rates)):
+            self._report("main_rates", _OTHER_RATES)
+            if self._rates() == own:  # Otherwise the script sets a new rate in each step.
+                self._set_rates(rates)
+
     def goes_on(self, step: int) -> bool:
-        """This script has ended before `step`. Waits until the run ends, or until the main script begins that step.
+        """This script has ended before `step`. Waits until the run ends, or until the main script pushes that step.
 
         The worker stays in the run meanwhile, so the run misses no partition during the main script's last test.
         """
@@ -79,9 +101,12 @@ class MainScript:
             saving.show_wait()
 
     def _positions(self) -> list[int]:
-        """Returns the epoch, and the calls of each scheduler that takes a metric. It is empty without one."""
-        calls = [schedule.steps for schedule in self._replica.schedules if not schedule.is_repeatable]
-        return [self._replica.progress.epoch, *calls] if calls else []
+        """Returns the epoch, and the calls of each scheduler that takes a metric."""
+        calls = (schedule.steps for schedule in self._replica.schedules if not schedule.is_repeatable)
+        return [self._replica.progress.epoch, *calls]
+
+    def _rates(self) -> list[float]:
+        return [float(group["lr"]) for group in self._replica.optimizers[0].param_groups]
 
     def _set_rates(self, rates: list[float]) -> None:
         for group, rate in zip(self._replica.optimizers[0].param_groups, rates):

@@ -192,8 +192,6 @@ class PolicyBackend:
         if part.step >= progress.step - progress.run_start:
             self._replica.skip_to(progress.run_start + part.step)
             self._note_hyperparameters()
-            if self._main:
-                self._main.announce(part.step)
         self._push.begin()
         self._push_seconds = 0.0
         return self._assignment(part, progress.step - progress.run_start)
@@ -396,10 +394,12 @@ class PolicyBackend:
         keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
         if not keeps_step_options:
             if self._main:
-                self._main.follow_rates(self._part(*self._batch).step)
+                self._main.before_push(self._part(*self._batch).step)
             self._note_hyperparameters()
         unscaling = self._servers.unscaling()
         if unscaling is None:
+            if self._has_groups:
+                self.report(Effect.DIFFERENCE, "overflow", "a GradScaler has left out one host's part of a step")
             self._skip(seconds)
         else:
             self._push_gradient(unscaling, weight, seconds)
@@ -469,7 +469,7 @@ class PolicyBackend:
                 case Answer.WAIT:
                     self._state.give_if_wanted()
                     if self._main:
-                        self._main.repeat()
+                        self._main.announce()
                     saving.show_wait()
                 case Answer.STATE:
                     self._state.is_wanted = True

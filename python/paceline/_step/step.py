@@ -290,9 +290,8 @@ class Step:
         if not setup.is_decoded and not (division.keeps_iterations and division.accumulation > 1):
             return self._gradients.weight
         if self._is_weighed and setup.checked_batch and not setup.is_decoded:
-            text = (
-                "the run has weighted the slices of a step's batches by samples, and not by tokens. Leave out --sync"
-            )
+            fix = "Use a larger batch without accumulation" if setup.has_groups else "Leave out --sync"
+            text = f"the run has weighted the slices of a step's batches by samples, and not by tokens. {fix}"
             self._backend.report(Effect.DIFFERENCE, "sliced_loss", text)
         return self.window.weight / (self.window.accumulation(setup) if setup.order else 1)
 

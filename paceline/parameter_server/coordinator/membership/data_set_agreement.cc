@@ -127,12 +127,14 @@ DataSetAgreement::Attendance DataSetAgreement::attendance() const {
     if (!machine.is_present) continue;
     const std::size_t late_before = found.late.size();
     bool has_stated = machine.workers == 0;
+    std::vector<std::string> ended;
     for (std::uint32_t w = 0; w < machine.workers; ++w) {
       const WorkerId id{machine.first_worker + w};
       has_stated = has_stated || waiting_.contains(id);
-      if (!waiting_.contains(id) && !roster_.has_ended(id))
-        found.late.push_back(name_of(stats_, id));
+      if (waiting_.contains(id)) continue;
+      (roster_.has_ended(id) ? ended : found.late).push_back(name_of(stats_, id));
     }
+    if (has_stated) found.ended.insert(found.ended.end(), ended.begin(), ended.end());
     if (has_stated && found.late.size() == late_before) ++found.hosts;
   }
   return found;
@@ -144,11 +146,10 @@ std::optional<protocol::DataPartitions> DataSetAgreement::find_set() const {
   if (roster_.has_model()) return parse_data_set(roster_.inputs());
   if (!stats_.model.data_set.names.empty()) return stats_.model.data_set;
   if (history.resume) return parse_data_set(history.resume->inputs);
-  // The run has a set, and a worker will bring it.
-  if (history.restores || history.reached > 0) return std::nullopt;
+  if (has_trained()) return std::nullopt;
 
-  const auto [hosts, late] = attendance();
-  if (hosts < wanted_hosts() || !late.empty()) return std::nullopt;
+  const auto [hosts, late, ended] = attendance();
+  if (hosts < wanted_hosts() || !late.empty() || !ended.empty()) return std::nullopt;
   std::map<std::string, std::uint64_t> sizes;
   for (const auto& [worker, own] : waiting_) {
     for (std::size_t p = 0; p < own.partitions.names.size(); ++p)
@@ -186,7 +187,12 @@ void DataSetAgreement::refuse(WorkerId worker, const Error& error) {
 std::optional<Stop> DataSetAgreement::tick() {
   answer_if_known();
   if (!is_waiting()) return std::nullopt;
-  const auto [hosts, late] = attendance();
+  const auto [hosts, late, ended] = attendance();
+  if (!ended.empty() && !has_trained()) {
+    return Stop{ExitCode::Failed, cat(join(ended),
+                                      " has ended before it stated its partitions, so "
+                                      "the training set might lack some data")};
+  }
   const std::uint32_t wanted = wanted_hosts();
   const std::string state = cat(hosts, " of ", std::max(hosts, wanted), " hosts have",
                                 late.empty() ? "" : cat("; still starting: ", join(late)));

@@ -32,14 +32,17 @@ class DataSetAgreement {
 
  private:
   struct Attendance {
-    std::uint32_t hosts = 0;        // Hosts whose scripts have all stated their partitions.
-    std::vector<std::string> late;  // Names of the scripts that still start.
+    std::uint32_t hosts = 0;         // Hosts whose scripts have all stated their partitions.
+    std::vector<std::string> late;   // Names of the scripts that still start.
+    std::vector<std::string> ended;  // Scripts that never will, unlike others on their host.
   };
 
   Status check_against_others(WorkerId worker, const protocol::OwnPartitions& own) const;
   std::optional<protocol::DataPartitions> find_set() const;
   std::uint32_t wanted_hosts() const;
   Attendance attendance() const;
+  // Such a run has a set, and a worker will bring it.
+  bool has_trained() const { return options_.history.restores || options_.history.reached > 0; }
   void answer_if_known();
   void refuse(WorkerId worker, const Error& error);
 

@@ -40,6 +40,16 @@ TEST_F(DataSetAgreementTest, TheSetIsTheUnionOfAllHostsThatStart) {
   EXPECT_THAT(refusal(state(2, {"north"}, {4})), HasSubstr("4 samples on host, but 3"));
 }
 
+TEST_F(DataSetAgreementTest, AScriptThatEndsFirstDoesNotShrinkTheSet) {
+  options_.stream_unit = StreamUnit::Batches;
+  make("bsp", 2);
+  state(0, {"north"}, {3});
+  step(ProcessDied{.node = worker_node({1}), .exit_code = 1});
+  const Outputs outputs = step(TimerFired{TimerId::Tick});
+  EXPECT_THAT(sent<protocol::DataSet>(outputs), IsEmpty());
+  EXPECT_THAT(stop_of(outputs).value_or(Stop{}).why, HasSubstr("worker 1 has ended"));
+}
+
 TEST_F(DataSetAgreementTest, OnlyNamedPartitionsOfOneSizeAreCopies) {
   make_hosts(2, 2);
   state(0, {"box"}, {5}, false);

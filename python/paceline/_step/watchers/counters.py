@@ -36,10 +36,10 @@ def _fix() -> str:
     )
 
 
-def _policy_warning() -> str:
+def _policy_warning(setup: Setup) -> str:
     """With speeds 1 and 1/2, the faster worker's `step += 1` is at 100 when the run has made 150 steps."""
     ways = ["set the limit in epochs", "count with paceline.steps()"]
-    if accumulation := advice.shared_accumulation():
+    if setup.partitioned is None and (accumulation := advice.shared_accumulation()):
         ways.append(f"leave out {advice.SERVER_OPTION} and accumulate gradients: {accumulation}")
     return (
         f"under {advice.SERVER_OPTION} each worker's loop runs only its own batches, so a counter in the loop may "
@@ -83,7 +83,7 @@ class CounterWatch(Watcher):
             text = "the run waits for late workers, because it has --exact, and the loop may keep a count of its own"
             self._report(Effect.WAITS, "own_count", f"{text}. {_fix()}")
         if setup.settings.policy and self._may_count and setup.settings.is_main_now:
-            backend.report(Effect.NOTE, "own_count", _policy_warning())
+            backend.report(Effect.NOTE, "own_count", _policy_warning(setup))
 
     @property
     def steps_made(self) -> int:

@@ -191,8 +191,11 @@ def _advise_on_failure(setup: Setup, step: Step, error: BaseException) -> None:
     """A script may rely on the size of its batches, as in `x.view(32, -1)`."""
     may_depend_on_size = isinstance(error, Exception) and not isinstance(error, (OSError, ImportError, Error))
     if may_depend_on_size and setup.checked_batch and any(one.weight < 1 for one in step.window.iterations):
-        text = (
-            "paceline: the script has raised %s, and its last batch was split. "
-            "If it needs whole batches, add --split-batches off"
+        fix = (
+            "A host's part of partitioned data may be a single sample. Avoid batch norm, squeeze() and fixed sizes"
+            if setup.has_groups
+            else "If it needs whole batches, add --split-batches off"
         )
-        logger.warning(text, type(error).__name__)
+        logger.warning(
+            "paceline: the script has raised %s, and its last batch was split. %s", type(error).__name__, fix
+        )
