@@ -168,8 +168,8 @@ Exchange::Answer Exchange::await_rates(std::uint64_t step, protocol::LearningRat
   const MutexLock lock(mutex_);
   if ((rates_.rates.empty() || rates_.step < step) && !over_) changed_.wait_for(mutex_, kMaxWait);
   rates = rates_;
-  if (!rates.rates.empty() && rates.step >= step) return Answer::Return;
-  return over_ ? Answer::Over : Answer::Wait;
+  if (over_) return Answer::Over;
+  return !rates.rates.empty() && rates.step >= step ? Answer::Return : Answer::Wait;
 }
 
 core::Stop Exchange::ending() {

@@ -19,6 +19,8 @@ from paceline._state.replica import Replica
 from paceline._worker import Answer, PolicyWorker
 
 _TIMEOUT = 3600.0  # Seconds for the main script's validation.
+_IDLE_SECONDS = 10.0
+_POLL_SECONDS = 0.1
 _ROUNDING = 1e-6
 _OTHER_RATES = (
     "the hosts have set different learning rates, and the run has applied the highest one. "
@@ -44,6 +46,7 @@ class MainScript:
     ) -> None:
         self._worker, self._settings, self._replica, self._report = worker, settings, replica, report
         self._pushed: tuple[int, list[float]] | None = None  # The step and the rates of this script's last push.
+        self._idle_at = 0.0  # By `time.monotonic`.
         self._followed: list[int] = []  # Result of `_positions` when this script last took the rates.
 
     def before_push(self, step: int) -> None:
@@ -54,12 +57,21 @@ class MainScript:
         self.announce()
 
     def announce(self) -> None:
-        """The main script repeats this while it waits, because a worker or a coordinator may have come since.
-
-        It may get no step before the others have made one. So they must not wait for its first push.
-        """
+        """The main script is at work."""
+        self._idle_at = time.monotonic() + _IDLE_SECONDS
         if self._settings.is_main_now:
-            self._worker.share_rates(*self._pushed or (ENDLESS, self._rates()))
+            self._worker.share_rates(*self._pushed or (0, []))
+
+    def while_waiting(self) -> None:
+        """The main script repeats its announcement, because a worker or a coordinator may have come since.
+
+        It may also be in no group, and get no step before the others have made one. So after a while it tells them not
+        to wait.
+        """
+        if self._settings.is_main_now and time.monotonic() > self._idle_at:
+            self._worker.share_rates(ENDLESS, self._rates())
+        elif self._settings.is_main_now and self._pushed:
+            self._worker.share_rates(*self._pushed)
 
     def _follow(self, step: int) -> None:
         positions = self._positions()
@@ -91,7 +103,11 @@ class MainScript:
 
         The worker stays in the run meanwhile, so the run misses no partition during the main script's last test.
         """
-        return self._await(step, math.inf)[0] is Answer.RETURN
+        while True:
+            answer, main_step, _ = self._await(step, math.inf)
+            if answer is not Answer.RETURN or main_step != ENDLESS:
+                return answer is Answer.RETURN
+            time.sleep(_POLL_SECONDS)  # The idle main script has not decided yet.
 
     def _await(self, step: int, deadline: float) -> tuple[Answer, int, list[float]]:
         while True:

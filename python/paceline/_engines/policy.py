@@ -444,6 +444,8 @@ class PolicyBackend:
             return answer
 
         answer = self._ask(ask_for_batch, is_in_step)
+        if self._main:
+            self._main.announce()
         self._resumed = time.perf_counter()
         if answer is Answer.OVER:
             self._is_over = True
@@ -461,6 +463,8 @@ class PolicyBackend:
             self._has_unreported_end = False
             seconds = self._own_seconds()
             self._guard.compare()
+            if self._main and self._settings.is_main_now:
+                self._main.before_push(self._part(*self._batch).step)
             self._skip(seconds)
         while True:
             if not is_in_step:
@@ -469,7 +473,7 @@ class PolicyBackend:
                 case Answer.WAIT:
                     self._state.give_if_wanted()
                     if self._main:
-                        self._main.announce()
+                        self._main.while_waiting()
                     saving.show_wait()
                 case Answer.STATE:
                     self._state.is_wanted = True

@@ -64,7 +64,9 @@ class Step:
         self._is_pinned = window.start is not Start.REPEATABLE
         self._was_void: bool | None = None  # Outcome of a step that has ended.
         self._exchange = window.assignment.exchange if window.assignment else None
-        self._has_gradient = window.trains or self._exchange is not None
+        # A group without samples in this step pushes too, because the others may need its learning rate.
+        has_partitions = bool(window.assignment and window.assignment.partitions)
+        self._has_gradient = window.trains or self._exchange is not None or has_partitions
         self._is_refused = window.rule.audit_result == AuditResult.DIFFERS
         # Whether the loss adds up its samples.
         self.is_sum = setup.loss_reduction == "sum" or window.rule.audit_result == AuditResult.SUM
