@@ -234,7 +234,8 @@ void Regrouping::warn_of_slow_host(const GroupingProblem& problem,
   const auto seconds = [&](const PartitionGroup& group) {
     return problem.seconds(problem.fastest_in(group), group.partitions);
   };
-  const auto [quickest, slowest] = std::ranges::minmax_element(groups, {}, seconds);
+  const auto quickest = std::ranges::min_element(groups, {}, seconds);
+  const auto slowest = std::ranges::max_element(groups, {}, seconds);
   const auto is_much_faster = [&, pace = seconds(*slowest)](double other) {
     return pace > kSlow * other && pace - other > kMinGainSeconds;
   };
