@@ -110,9 +110,9 @@ class PolicyBackend:
     replicates: Literal[False] = False
 
     def __init__(self, settings: Settings, enrollment: Enrollment, replica: Replica) -> None:
+        _check_wrappers(replica)
         if enrollment.is_decoded:
             _check_repeatable(replica)
-        _check_wrappers(replica)
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
