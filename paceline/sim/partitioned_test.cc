@@ -187,7 +187,8 @@ TEST(PartitionedData, NeitherJitterNorShortStallsChangeTheGroups) {
   TestScenario scenario = shared_disk("frc:s=0", {100, 100, 100}, 300);
   for (Speed& speed : scenario.speeds) speed.jitter = 0.2;
   for (int at = 30; at < 130; at += 25)
-    scenario.speeds[at % 3].slow.push_back({3, seconds(at), seconds(at + 6)});
+    scenario.speeds[static_cast<std::size_t>(at % 3)].slow.push_back(
+        {3, seconds(at), seconds(at + 6)});
   EXPECT_EQ(run_well(scenario).regroupings, 0U);
 }
 
