@@ -3,11 +3,11 @@
 #include <algorithm>
 #include <cmath>
 #include <iterator>
-#include <numeric>
 #include <utility>
 
 #include "paceline/base/text.h"
 #include "paceline/core/alerts.h"
+#include "paceline/core/sample_order.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -66,12 +66,8 @@ Regrouping::Regrouping(Parts parts)
 }
 
 void Regrouping::released(const PushId& push) {
-  const std::vector<std::uint64_t>& sizes = strategy_.holders().sizes();
   const std::span<const std::uint32_t> partitions = strategy_.partitions_of(push.worker);
-  std::uint64_t samples = 0;
-  for (const std::uint32_t partition : partitions) samples += sizes[partition];
-  const double share =
-      static_cast<double>(samples) / static_cast<double>(std::reduce(sizes.begin(), sizes.end()));
+  const double share = share_of(partitions, strategy_.holders().sizes());
   if (!speeds_.last_exchange(push.worker)) gain_.expect_new_speeds(out_.now());
   speeds_.released(push, {partitions.size(), share}, out_.now());
 }
