@@ -19,7 +19,7 @@ from paceline._state.replica import Replica
 from paceline._worker import Answer, PolicyWorker
 
 _TIMEOUT = 3600.0  # Seconds for the main script's validation.
-_IDLE_SECONDS = 10.0
+_IDLE_SECONDS = 10.0  # Wait after which the main script tells the others to go on without its rates.
 _POLL_SECONDS = 0.1
 _ROUNDING = 1e-6
 _OTHER_RATES = (
@@ -57,7 +57,7 @@ class MainScript:
         self.announce()
 
     def announce(self) -> None:
-        """The main script is at work."""
+        """Restarts the idle timer. The main script also sends the step and the rates of its last push."""
         self._idle_at = time.monotonic() + _IDLE_SECONDS
         if self._settings.is_main_now:
             self._worker.share_rates(*self._pushed or (0, []))
@@ -107,7 +107,7 @@ class MainScript:
             answer, main_step, _ = self._await(step, math.inf)
             if answer is not Answer.RETURN or main_step != ENDLESS:
                 return answer is Answer.RETURN
-            time.sleep(_POLL_SECONDS)  # The idle main script has not decided yet.
+            time.sleep(_POLL_SECONDS)  # `await_rates` returns at once while the main script is idle, so this polls.
 
     def _await(self, step: int, deadline: float) -> tuple[Answer, int, list[float]]:
         while True:
