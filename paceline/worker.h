@@ -22,13 +22,28 @@ struct RunInfo {
   bool is_evaluator = false;           // This process only evaluates, and needs no training data.
 };
 
+// Collects the gradient of one table, row by row.
+class TableGradient {
+ public:
+  // Adds `values`, [columns], to the gradient of a row. The optimizer then updates that row, even
+  // if its gradient is 0. Throws std::invalid_argument for a wrong row number or a wrong size.
+  virtual void add(std::uint64_t row, std::span<const float> values) = 0;
+
+ protected:
+  ~TableGradient() = default;
+};
+
 // The inputs and the output of one gradient. The spans are valid only during the call.
 struct Batch {
   std::span<const float> parameters;       // [parameters] The current values.
   std::span<const std::uint64_t> samples;  // [batch size] Indices below Model::samples.
-  // [parameters] Output: the gradient of the mean loss over the samples. It starts as zeros.
+  // [parameters] Output: the gradient of the mean loss over the samples. It starts as zeros. If the
+  // model has tables, it ends in front of the first one.
   std::span<float> gradient;
   std::uint64_t seed = 0;  // Seed for dropout and augmentation. It is the same on every worker.
+  // Output: the rest of that gradient, with one entry for each table in the order of
+  // Model::tensors.
+  std::span<TableGradient* const> tables = {};
 };
 
 // Results on held-out data.
@@ -41,6 +56,9 @@ struct Metrics {
 struct TensorInfo {
   std::string name;
   std::vector<std::uint64_t> shape;
+  // A batch touches only a few rows of a table, such as an embedding. Only those rows are sent and
+  // updated. Tables must come last in Model::tensors, and have fewer than 2^31 rows.
+  bool is_table = false;
 };
 
 // A training set that is spread over the hosts. It is the concatenation of its partitions, so the

@@ -67,6 +67,12 @@ Payload slice(Payload whole, std::size_t offset, std::size_t size) {
   return std::make_shared<const Slice>(std::move(whole), part);
 }
 
+void read_floats(const Payload& payload, std::size_t first, std::span<float> to) {
+  auto next = std::as_writable_bytes(to).begin();
+  read_in_slices(slice(payload, first * sizeof(float), to.size_bytes()),
+                 [&](std::span<const std::byte> bytes) { next = copy_to(bytes, next); });
+}
+
 MutablePayload HeapPool::take(std::size_t size) { return std::make_shared<HeapBuffer>(size); }
 
 std::span<const float> floats(const Payload& payload) {

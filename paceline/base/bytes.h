@@ -49,6 +49,9 @@ class BufferPool {
   virtual MutablePayload take(std::size_t size) = 0;
   // The result of a large draft may map a file. Read it in slices, so that it stays out of memory.
   virtual std::unique_ptr<Draft> draft(std::size_t size);
+  // Like draft(), but prefers a file even if memory is plentiful. It suits bytes that are read
+  // once.
+  virtual std::unique_ptr<Draft> file_draft(std::size_t size) { return draft(size); }
 };
 
 // A pool that never reuses memory. The simulator and the tests use it.
@@ -73,6 +76,9 @@ void read_in_slices(const Payload& payload, const Read& read) {
     read(slice(payload, at, std::min(kSlice, size_of(payload) - at))->bytes());
   }
 }
+
+// Fills `to` with the payload's floats from `first` on, and reads them in slices.
+void read_floats(const Payload& payload, std::size_t first, std::span<float> to);
 
 // These functions view a buffer as floats, and ignore up to three bytes at its end. A null payload
 // has no floats.

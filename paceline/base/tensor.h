@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <span>
 #include <string>
@@ -20,7 +21,16 @@ enum class TensorKind : std::uint8_t {
   Trained,  // The optimizer updates it.
   Buffer,   // Workers change it, as with running statistics. Servers average it by samples.
   Frozen,   // It never changes.
+  // The optimizer updates only the rows that have a gradient, as in an embedding. Tables come last
+  // in the flat vector, and all other tensors are called dense (ADR 34).
+  Table,
 };
+
+constexpr bool is_trained(TensorKind kind) {
+  return kind == TensorKind::Trained || kind == TensorKind::Table;
+}
+
+inline constexpr std::uint64_t kMaxTableRows = (std::uint64_t{1} << 31U) - 1;
 
 // One tensor in the flat parameter vector, which holds only float32.
 struct Tensor {
@@ -39,6 +49,7 @@ struct Tensor {
     for (const std::uint64_t side : shape) size *= side;
     return size;
   }
+  std::uint64_t row_size() const { return shape.empty() ? 1 : size() / shape.front(); }
   // A low-rank code treats only trained tensors of two dimensions as matrices.
   TensorShape matrix() const {
     if (kind == TensorKind::Trained && shape.size() == 2) return {shape[0], shape[1]};
@@ -54,12 +65,23 @@ inline std::uint64_t float_count(std::span<const Tensor> tensors) {
   return count;
 }
 
+inline bool has_tables(std::span<const Tensor> tensors) {
+  return std::ranges::find(tensors, TensorKind::Table, &Tensor::kind) != tensors.end();
+}
+
+// Counts the floats in front of the first table.
+inline std::uint64_t dense_count(std::span<const Tensor> tensors) {
+  return float_count(
+      {tensors.begin(), std::ranges::find(tensors, TensorKind::Table, &Tensor::kind)});
+}
+
 // The servers treat all values in one part of a shard alike.
 struct ShardPart {
   std::uint64_t count = 0;
   TensorKind kind = TensorKind::Trained;
   std::uint32_t group = 0;
-  // The tensor as a matrix, for compression. Both are 0 for a vector and for an empty part.
+  // The tensor as a matrix, for compression. Both are 0 for a vector and for an empty part. The
+  // part of a table has whole rows.
   std::uint64_t columns = 0;
   std::uint64_t first_column = 0;  // Column of the part's first value.
   bool operator==(const ShardPart&) const = default;

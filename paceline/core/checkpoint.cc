@@ -55,7 +55,7 @@ std::size_t usable_vectors(const Checkpoint& checkpoint, std::span<const Tensor>
   const auto locations = locations_in(checkpoint);
   const auto is_moved_as_before = [&](const Tensor& tensor) {
     const Tensor& then = *locations.at(tensor.name).tensor;
-    return then.group == tensor.group && then.kind == tensor.kind;
+    return then.group == tensor.group && is_trained(then.kind) == is_trained(tensor.kind);
   };
   const bool has_state =
       std::ranges::equal(optimizer_configs, checkpoint.optimizer_configs, keep_same_state) &&
@@ -94,7 +94,7 @@ Status check_finite(std::span<const Tensor> tensors, std::uint64_t begin,
     const auto own = values.first(std::min<std::uint64_t>(values.size(), tensor.size() - skipped));
     begin -= skipped;
     values = values.subspan(own.size());
-    if (tensor.kind != TensorKind::Trained || std::ranges::all_of(own, is_allowed)) continue;
+    if (!is_trained(tensor.kind) || std::ranges::all_of(own, is_allowed)) continue;
     return fail(Code::Corruption, cat("training has diverged: '", tensor.name,
                                       "' is NaN or infinite at step ", version));
   }

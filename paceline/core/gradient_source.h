@@ -11,6 +11,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
+#include "paceline/core/table.h"
 
 namespace paceline::core {
 
@@ -23,7 +24,8 @@ using OnFinal = std::function<void(std::uint64_t offset)>;
 struct GradientTask {
   // Indices into the training set, in order.
   std::vector<std::uint64_t> samples;
-  // The flat float32 parameter vector in shards, in the order of the model's parameter names.
+  // The flat float32 parameter vector in shards, in the order of the model's parameter names. It
+  // ends in front of the first table.
   std::vector<std::span<const float>> parameters;
   // Output: the gradient of the mean loss, in shards of the same sizes. For a buffer (TensorKind)
   // the source writes the old values minus the new ones. For a frozen tensor it writes zeros.
@@ -34,6 +36,8 @@ struct GradientTask {
   // returns an error. It may be null.
   const std::atomic<bool>* cancelled = nullptr;
   OnFinal on_final = {};  // May be empty.
+  std::span<const Table> tables = {};
+  std::span<RowGradient> table_gradients = {};  // [tables] Output. They start without rows.
 
   bool is_cancelled() const { return cancelled != nullptr && *cancelled; }
   // Copies a flat gradient into the shards.
@@ -65,6 +69,9 @@ class GradientSource {
   }
   // Writes the parameters that a run starts from.
   virtual void initial_parameters(std::span<float> parameters) = 0;
+  // A source with a copy of its own copies the changed rows here. Each step calls this, even one
+  // that computes no gradient.
+  virtual void update_tables(std::span<const Table> /*tables*/) {}
   virtual Result<GradientResult> gradient(const GradientTask& task) = 0;
 };
 

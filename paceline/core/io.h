@@ -15,6 +15,7 @@
 #include "paceline/base/time.h"
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/machine.h"
+#include "paceline/core/table.h"
 #include "paceline/core/topic.h"
 #include "paceline/protocol/messages.h"
 
@@ -73,6 +74,7 @@ struct PushPart {
   Payload payload;
   std::uint64_t mixing = 0;  // Hash of a sketch's sketcher. 0 for other pushes.
   CompressionSpec compression = {};
+  std::uint64_t row_bytes = 0;  // See protocol::Push.
 };
 // A worker gets this answer to Compute.
 struct GradientComputed {
@@ -195,7 +197,7 @@ struct Compute {
   std::uint64_t count = 0;
   std::uint64_t batch = 1;
   std::uint32_t gradients = 1;              // Number of gradients to compute, one after the other.
-  std::vector<Payload> parameters;          // [shards]
+  std::vector<Payload> parameters;          // [shards] Their dense values.
   std::vector<protocol::Parameters> heads;  // The messages that brought `parameters`.
   std::shared_ptr<ps::GradientEncoder> encoder;
   // A driver may set this. The encoder calls it when a shard's payload is final from that byte on.
@@ -203,6 +205,7 @@ struct Compute {
   // [shards] The servers' own values, if they have sent those beside quantized `parameters`.
   std::vector<Payload> exact_parameters = {};
   double share = 1;  // Share of a batch's samples that each gradient covers.
+  std::vector<Table> tables = {};
 };
 // A server wants more of the last push, so the worker asks the compute thread to call
 // encoder->more(). The answer is MoreComputed. A worker never asks while a gradient is being

@@ -44,6 +44,13 @@ Copies policy_copies(const HostLoad& load) {
           workers * worker.peak + servers + checkpoint};
 }
 
+// Each worker has one copy of the tables. The servers copy them for a checkpoint and a whole pull.
+Copies table_copies(const HostLoad& load) {
+  const double state = (4 + 4.0 * load.server_vectors) * load.server_share;
+  const double minimum = 4.0 * load.workers + state;
+  return {minimum, minimum + 2 * state + 4 * load.server_share};
+}
+
 // A worker keeps its last view, and two residuals if it quantizes pushes. The servers keep a view
 // for each worker, or one shared view with its recent differences.
 double quantization_copies(const HostLoad& load) {
@@ -66,15 +73,18 @@ std::string way_out(const HostLoad& load) {
 MemoryNeed memory_need(const HostLoad& load) {
   Copies copies = load.is_lockstep ? lockstep_copies(load) : policy_copies(load);
   copies.peak += quantization_copies(load);
-  const auto bytes = [&](double each) {
-    return static_cast<std::uint64_t>(each * static_cast<double>(load.parameters));
+  const auto bytes = [&](double Copies::*each) {
+    const auto dense_floats = static_cast<double>(load.parameters - load.table_floats);
+    const auto table_floats = static_cast<double>(load.table_floats);
+    return static_cast<std::uint64_t>(copies.*each * dense_floats +
+                                      table_copies(load).*each * table_floats);
   };
   const std::uint64_t weights = load.workers * load.own.weights;
   // If the run chooses, one worker may train alone, possibly on another host.
   const bool may_sit_out = load.is_lockstep && !load.merges && !load.forces_sharing;
   const std::uint32_t training = !may_sit_out ? load.workers : load.hosts == 1 ? 1 : 0;
-  return {weights + training * load.own.training + bytes(copies.minimum),
-          weights + load.workers * load.own.training + bytes(copies.peak) + kProcessBytes};
+  return {weights + training * load.own.training + bytes(&Copies::minimum),
+          weights + load.workers * load.own.training + bytes(&Copies::peak) + kProcessBytes};
 }
 
 // Other programs may give memory back, so only the total decides about an error.

@@ -30,6 +30,7 @@ struct HostLoad {
   double server_share = 1;                      // Part of the model that this host's servers hold.
   bool is_asynchronous = false;                 // Parameter server only, like the next field.
   std::optional<Compression> compression = {};  // sync.compression
+  std::uint64_t table_floats = 0;               // The part of `parameters` that is sent as rows.
 };
 
 // Both numbers count bytes of all the host's processes. They leave out activations, data and code.

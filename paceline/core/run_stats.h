@@ -238,6 +238,7 @@ struct ModelStats {
   double peak_loss = 0;
   std::uint64_t max_shards = 0;    // Number of pieces into which it can be cut. 0 means unknown.
   bool has_stopped_early = false;  // Training has ended because the test loss stopped falling.
+  std::uint64_t table_floats = 0;  // The part of `parameter_count` that is sent as rows.
   std::string optimizer_problem = {};      // The last rollback of the optimizer state, or empty.
   protocol::DataPartitions data_set = {};  // A script's partitioned training set (ADR 33).
   bool operator==(const ModelStats&) const = default;

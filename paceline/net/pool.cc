@@ -167,6 +167,10 @@ MutablePayload Pool::take(std::size_t size) {
 
 std::unique_ptr<Draft> Pool::draft(std::size_t size) { return os::make_large_draft(folder_, size); }
 
+std::unique_ptr<Draft> Pool::file_draft(std::size_t size) {
+  return os::make_spilling_draft(folder_, size);
+}
+
 void Pool::trim() { core_->take_idle(); }
 
 os::Fd Pool::share(const Buffer& buffer) {

@@ -26,6 +26,7 @@ class Pool final : public BufferPool {
   // Throws std::bad_alloc if the machine has too little memory.
   MutablePayload take(std::size_t size) override;
   std::unique_ptr<Draft> draft(std::size_t size) override;
+  std::unique_ptr<Draft> file_draft(std::size_t size) override;
   // Large drafts prefer this folder (spill.h). Call it before other threads use the pool.
   void spill_to(std::string folder) { folder_ = std::move(folder); }
   // Returns the cached memory that nobody has taken since the last call to the system.

@@ -27,6 +27,37 @@ std::vector<std::uint64_t> cut_anywhere(std::uint64_t count, std::uint32_t serve
   return cuts;
 }
 
+std::vector<std::uint64_t> cut_between_rows(std::span<const Tensor> tensors,
+                                            std::uint32_t servers) {
+  std::vector<std::uint64_t> cuts = cut_anywhere(float_count(tensors), servers);
+  for (std::uint64_t& cut : cuts) cut = row_start(tensors, cut);
+  return cuts;
+}
+
+// Even cuts are then at least a row apart, so no shard is empty.
+std::uint64_t max_row_shards(std::span<const Tensor> tensors) {
+  std::uint64_t longest_row = 1;
+  for (const Tensor& tensor : tensors) {
+    if (tensor.kind == TensorKind::Table) longest_row = std::max(longest_row, tensor.row_size());
+  }
+  return float_count(tensors) / longest_row;
+}
+
+std::uint64_t row_start(std::span<const Tensor> tensors, std::uint64_t place) {
+  std::uint64_t offset = place;
+  for (const Tensor& tensor : tensors) {
+    if (offset < tensor.size())
+      return tensor.kind == TensorKind::Table ? place - offset % tensor.row_size() : place;
+    offset -= tensor.size();
+  }
+  return place;
+}
+
+std::uint64_t dense_count_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                             std::uint64_t count) {
+  return std::clamp(dense_count(tensors), begin, begin + count) - begin;
+}
+
 std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uint32_t servers) {
   PACELINE_CHECK(tensors.size() >= servers, "a tensor for each server");
   std::vector<std::uint64_t> ends{0};  // [i]: where the first i tensors end
@@ -55,7 +86,8 @@ std::vector<ShardPart> parts_in(std::span<const Tensor> tensors, std::uint64_t b
     const std::uint64_t from = std::max(at, begin);
     const std::uint64_t to = std::min(at + tensor.size(), end);
     ShardPart part{to - std::min(from, to), tensor.kind, tensor.group};
-    if (part.count > 0) part.columns = matrix_columns(tensor);
+    if (part.count > 0)
+      part.columns = tensor.kind == TensorKind::Table ? tensor.row_size() : matrix_columns(tensor);
     if (part.columns > 0) part.first_column = (from - at) % part.columns;
     parts.push_back(part);
     at += tensor.size();

@@ -12,7 +12,18 @@ namespace paceline::core::ps {
 // reaches from cuts[s] to cuts[s + 1]. `count` must be at least `servers`.
 std::vector<std::uint64_t> cut_anywhere(std::uint64_t count, std::uint32_t servers);
 
-// Does the same, but cuts only between tensors, because a low-rank code sketches whole matrices.
+// Does the same, but moves a cut within a table back to the start of its row. There may be at most
+// max_row_shards() servers.
+std::vector<std::uint64_t> cut_between_rows(std::span<const Tensor> tensors, std::uint32_t servers);
+std::uint64_t max_row_shards(std::span<const Tensor> tensors);
+// Returns the last place up to `place` at which a shard may begin.
+std::uint64_t row_start(std::span<const Tensor> tensors, std::uint64_t place);
+
+// Counts the floats of [begin, begin + count) that belong to no table.
+std::uint64_t dense_count_in(std::span<const Tensor> tensors, std::uint64_t begin,
+                             std::uint64_t count);
+
+// Cuts only between tensors, because a low-rank code sketches whole matrices.
 // Each server gets at least one tensor, so there must be at least `servers` of them.
 std::vector<std::uint64_t> cut_between(std::span<const Tensor> tensors, std::uint32_t servers);
 

@@ -33,7 +33,7 @@ struct Coding {
   // partitions form a group. If empty, each worker has all data, and the code cuts up each step.
   std::vector<std::vector<std::uint32_t>> partitions = {};
   // Each push is the mean gradient of its group's samples, and each update weights the groups.
-  // Scripts need that, because only they know their tokens (ADR 33).
+  // Scripts need that, because only they know their tokens (ADR 33). So do tables (ADR 34).
   bool has_plain_pushes = false;
 
   bool needs_decoding() const { return !spec.empty() && !has_plain_pushes; }

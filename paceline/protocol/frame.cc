@@ -23,6 +23,16 @@ constexpr std::size_t kDirectBytes = kStagingBytes / 2;
 // The receiver keeps the parts of a checkpoint for long, and reads them seldom.
 bool is_drafted(std::uint32_t type) { return type == type_of(ShardState{}); }
 
+// A worker copies a pull of whole tables at once. In memory it would be their third copy (ADR 34).
+bool has_whole_tables(const FrameHeader& header, std::span<const std::byte> head) {
+  constexpr std::uint64_t kMinBytes = 16U << 20U;
+  if (header.type != type_of(Parameters{}) || header.payload_bytes < kMinBytes) return false;
+  const Result<Message> message = decode(header.type, head);
+  if (!message) return false;
+  const RowFormat& rows = std::get<Parameters>(*message).rows;
+  return rows.bytes >= kMinBytes && !rows.base;
+}
+
 std::string frame_of(std::uint16_t type, std::string_view head, std::uint64_t payload_bytes,
                      bool is_shared) {
   const auto header =
@@ -126,13 +136,22 @@ Status FrameReader::begin_frame() {
   if (!header) return fail(header.error());
   header_ = *header;
   head_.reserve(header_.head_bytes);
-  const bool follows = header_.payload_bytes > 0 && !header_.is_shared;
-  if (follows && is_drafted(header_.type)) draft_ = pool_.draft(header_.payload_bytes);
-  if (follows && !draft_) payload_ = pool_.take(header_.payload_bytes);
   staged_begin_ += kFrameHeaderBytes;
   filled_ = 0;
   state_ = State::Head;
   return {};
+}
+
+void FrameReader::begin_payload() {
+  if (is_drafted(header_.type)) {
+    draft_ = pool_.draft(header_.payload_bytes);
+  } else if (has_whole_tables(header_, head_)) {
+    draft_ = pool_.file_draft(header_.payload_bytes);
+  } else {
+    payload_ = pool_.take(header_.payload_bytes);
+  }
+  state_ = draft_ ? State::Draft : State::Payload;
+  filled_ = 0;
 }
 
 // Returns true when the head or payload is complete.
@@ -169,9 +188,8 @@ Result<std::optional<Frame>> FrameReader::advance() {
   }
   if (state_ == State::Head) {
     if (!fill_from_staging()) return std::nullopt;
-    if (!payload_ && !draft_) return finish_frame(nullptr);
-    state_ = draft_ ? State::Draft : State::Payload;
-    filled_ = 0;
+    if (header_.payload_bytes == 0 || header_.is_shared) return finish_frame(nullptr);
+    begin_payload();
   }
   if (state_ == State::Draft) {
     if (!fill_draft()) return std::nullopt;

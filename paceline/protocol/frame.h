@@ -93,6 +93,7 @@ class FrameReader {
   bool fill_from_staging();
   bool fill_draft();
   Status begin_frame();
+  void begin_payload();
   Frame finish_frame(Payload payload);
   Result<std::optional<Frame>> advance();  // May throw std::bad_alloc.
 
@@ -109,7 +110,7 @@ class FrameReader {
   FrameHeader header_;
   std::vector<std::byte> head_;
   MutablePayload payload_;
-  std::unique_ptr<Draft> draft_;  // Target for a part of a checkpoint, which goes to a file.
+  std::unique_ptr<Draft> draft_;  // Target for a payload that may go to a file.
   std::size_t filled_ = 0;        // Bytes of the head or payload that have arrived.
 };
 

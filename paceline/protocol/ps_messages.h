@@ -137,6 +137,8 @@ struct OptimizerConfig {
   double beta1 = 0;
   double beta2 = 0;
   double eps = 0;
+  double lr_decay = 0;
+  double initial_accumulator_value = 0;
   bool operator==(const OptimizerConfig&) const = default;
 };
 
@@ -281,6 +283,23 @@ struct PullFormat {
   bool operator==(const PullFormat&) const = default;
 };
 
+// The version of a shard's tables. Versions of different server processes are unrelated.
+struct TableVersion {
+  std::uint64_t server_process = 0;  // 0 stands for no tables at all.
+  Version version = 0;
+  bool operator==(const TableVersion&) const = default;
+};
+
+// If a shard has tables, a worker's Parameters begin with a section of rows (tables/row_codec.h).
+// PullFormat then describes only the dense values behind that section.
+struct RowFormat {
+  std::uint64_t bytes = 0;
+  std::uint64_t server_process = 0;
+  // The section has the rows that have changed after this version. With null it has all rows.
+  std::optional<Version> base = {};
+  bool operator==(const RowFormat&) const = default;
+};
+
 // A server sends its shard at `version` as the payload. A worker begins the step when it has all
 // shards.
 struct Parameters {
@@ -292,6 +311,7 @@ struct Parameters {
   PullFormat format = {};
   CompressionSpec push_compression = {};  // For the push of this step.
   bool push_has_feedback = false;         // The push includes the rounding error of the last one.
+  RowFormat rows = {};
   bool operator==(const Parameters&) const = default;
 };
 
@@ -312,6 +332,8 @@ struct Pull {
   Incarnation incarnation = 0;
   Step step = 0;
   std::uint64_t undecodable_view = 0;  // A view whose base the worker lacks, or 0.
+  // What the worker has, if it lacks the base of the rows that it got.
+  std::optional<TableVersion> tables = {};
   bool operator==(const Pull&) const = default;
 };
 
@@ -337,7 +359,8 @@ struct Push {
   // a code the whole payloads.
   double norm = 0;
   Reduction reduction = {};
-  CompressionSpec compression = {};  // Encoding of the payload.
+  CompressionSpec compression = {};  // Encoding of the dense values.
+  std::uint64_t row_bytes = 0;       // Size of the section of rows in front of them.
   bool operator==(const Push&) const = default;
 };
 // A server answers PushQuery: it holds the push or has finished with it. Without a query, the
@@ -470,7 +493,7 @@ struct Progress {
   std::uint64_t pulled_bytes = 0;
   std::string problem;                    // Why the batch gave no result, or empty.
   std::vector<std::uint32_t> ranks = {};  // The Parameters::ranks of all shards.
-  std::uint64_t plain_pulled_bytes = 0;   // Size of the same pulls in float32.
+  std::uint64_t plain_bytes = 0;          // Size of the push and the pulls in plain float32.
   std::uint32_t gradients = 1;  // Batches that the step has computed. Only a code has several.
   Arrival pull = {};            // All shards of the step's parameters together.
   bool operator==(const Progress&) const = default;

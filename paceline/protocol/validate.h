@@ -37,7 +37,7 @@ inline std::string_view validate(Role role) {
   return require(role <= Role::Evaluator, "an unknown role");
 }
 inline std::string_view validate(TensorKind kind) {
-  return require(kind <= TensorKind::Frozen, "an unknown kind of tensor");
+  return require(kind <= TensorKind::Table, "an unknown kind of tensor");
 }
 inline std::string_view validate(Compression compression) {
   return require(compression <= Compression::LowRank, "an unknown compression");
@@ -120,7 +120,15 @@ inline std::string_view validate(const Tensor& tensor) {
     if (side == 0 || side > kMaxFloats / size) return "a tensor that is empty or too large";
     size *= side;
   }
-  return {};
+  if (tensor.kind != TensorKind::Table) return {};
+  return require(!tensor.shape.empty() && tensor.shape.front() <= kMaxTableRows,
+                 "a table without rows, or with too many");
+}
+// It takes tensors, or the parts of a shard.
+template <typename T>
+bool has_tables_last(const std::vector<T>& all) {
+  return std::ranges::is_partitioned(all,
+                                     [](const T& one) { return one.kind != TensorKind::Table; });
 }
 inline std::string_view validate(const TensorShape& shape) {
   constexpr std::uint64_t kMaxSide = std::uint64_t{1} << 31U;  // A vector may be longer.
@@ -133,7 +141,11 @@ inline std::string_view validate(const CompressionSpec& spec) {
   return require(spec.rank <= CompressionSpec::kMaxRank, "a compression whose rank is too large");
 }
 inline std::string_view validate(const ShardPart& part) {
-  return require(part.count <= kMaxFloats, "a part of a shard that is too large");
+  if (part.count > kMaxFloats) return "a part of a shard that is too large";
+  if (part.kind != TensorKind::Table || part.count == 0) return {};
+  const bool has_whole_rows = part.columns > 0 && part.count % part.columns == 0;
+  return require(has_whole_rows && part.count / part.columns <= kMaxTableRows,
+                 "a part of a table with broken rows, or with too many");
 }
 inline std::string_view validate(const Shard& shard) {
   if (shard.server >= kMaxIndex) return "a server index that is too large";
@@ -168,11 +180,17 @@ inline std::string_view validate(const OwnPartitions& own) {
   return require(ascends && !names.empty(), "no partitions, or names that are out of order");
 }
 inline std::string_view validate(const Join& join) {
+  if (!has_tables_last(join.tensors)) return "a dense tensor behind a table";
   return require(join.parameter_count <= kMaxFloats, "too many parameters");
 }
 inline std::string_view validate(const Configure& configure) {
+  if (!has_tables_last(configure.parts)) return "a dense tensor behind a table";
   return require(is_within(configure.begin, configure.count, kMaxFloats), "a shard out of range");
 }
+inline std::string_view validate(const RowFormat& rows) {
+  return require(rows.bytes % sizeof(float) == 0, "rows that end within a float");
+}
+inline std::string_view validate(const Push& push) { return validate(RowFormat{push.row_bytes}); }
 inline std::string_view validate(const Hyperparameters& group) {
   return require(std::ranges::is_sorted(group.skipped), "skipped tensors that are out of order");
 }

@@ -33,9 +33,11 @@ namespace paceline::script {
 inline std::vector<Tensor> tensors_of(const nlohmann::json& description) {
   std::vector<Tensor> tensors;
   for (const nlohmann::json& each : description.at("tensors")) {
+    const TensorKind trained =
+        each.value("is_table", false) ? TensorKind::Table : TensorKind::Trained;
     tensors.push_back({.name = each.at("name"),
                        .shape = each.at("shape"),
-                       .kind = each.at("is_buffer") ? TensorKind::Buffer : TensorKind::Trained,
+                       .kind = each.at("is_buffer") ? TensorKind::Buffer : trained,
                        .aliases = each.at("aliases"),
                        .group = each.value("group", 0U)});
   }

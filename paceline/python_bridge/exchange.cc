@@ -4,6 +4,8 @@
 #include <chrono>
 #include <utility>
 
+#include "paceline/base/copy.h"
+#include "paceline/base/text.h"
 #include "paceline/base/wait.h"
 #include "paceline/parameter_server/push/push.h"
 
@@ -23,6 +25,18 @@ void each_piece(core::ps::Shards shards, std::uint64_t offset, std::uint64_t cou
     offset -= begin;
     count -= piece.size();
   }
+}
+
+Status check_rows(const core::Table& table, std::span<const std::int64_t> rows,
+                  std::size_t floats) {
+  const auto outside = std::ranges::find_if(
+      rows, [&](std::int64_t row) { return row < 0 || row >= std::int64_t{table.rows}; });
+  if (outside != rows.end()) {
+    return fail(Code::InvalidArgument,
+                cat("row ", *outside, " is outside a table of ", table.rows, " rows"));
+  }
+  if (floats == rows.size() * table.columns) return {};
+  return fail(Code::InvalidArgument, cat(floats, " values do not fit ", rows.size(), " rows"));
 }
 
 }  // namespace
@@ -96,6 +110,35 @@ void Exchange::write(std::uint64_t offset, const float* values, std::uint64_t co
 void Exchange::announce(std::uint64_t offset) {
   const MutexLock lock(mutex_);
   if (on_final_) on_final_(offset);
+}
+
+std::optional<std::vector<std::uint32_t>> Exchange::changed_rows(std::size_t table) {
+  const MutexLock lock(mutex_);
+  return table < tables_.size() ? tables_[table].changed : std::vector<std::uint32_t>();
+}
+
+Result<bool> Exchange::read_rows(std::size_t table, std::span<const std::int64_t> rows,
+                                 std::span<float> values) {
+  const MutexLock lock(mutex_);
+  if (table >= tables_.size()) return false;
+  if (auto ok = check_rows(tables_[table], rows, values.size()); !ok) return fail(ok.error());
+  auto next = values.begin();
+  for (const std::int64_t row : rows)
+    next = copy_to(tables_[table].row(static_cast<std::uint32_t>(row)), next);
+  return true;
+}
+
+Status Exchange::add_rows(std::size_t table, std::span<const std::int64_t> rows,
+                          std::span<const float> values) {
+  const MutexLock lock(mutex_);
+  if (table >= tables_.size()) return {};  // The run has ended.
+  Status added = check_rows(tables_[table], rows, values.size());
+  const std::size_t columns = tables_[table].columns;
+  for (std::size_t i = 0; added && i < rows.size(); ++i) {
+    added = table_gradients_[table].add(static_cast<std::uint64_t>(rows[i]),
+                                        values.subspan(i * columns, columns));
+  }
+  return added;
 }
 
 void Exchange::report(protocol::Finding finding) {
@@ -235,6 +278,8 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
                                                          core::ps::Shards gradient) {
   const MutexLock lock(mutex_);
   partitions_.assign(batch.partitions.begin(), batch.partitions.end());
+  tables_ = batch.tables;
+  table_gradients_ = batch.table_gradients;
   if (!exact_.empty()) {  // The script may save its model before it begins this batch.
     write_model(core::ps::views_of(exact_));
     positions_ = {batch.begin, batch.count};
@@ -247,6 +292,8 @@ Result<core::ps::BatchResult> Exchange::compute_gradient(const core::ps::BatchRe
   ask(Task::Step);
   gradient_ = {};
   on_final_ = {};
+  tables_ = {};
+  table_gradients_ = {};
   if (over_) return fail(Code::Cancelled, "the script has ended");
   if (batch.cancelled) return fail(Code::Cancelled, "nobody wants this gradient any more");
   if (!last_.hyperparameters.empty()) return last_;

@@ -56,6 +56,15 @@ class Exchange final : public core::ps::Trainer {
   void write(std::uint64_t offset, const float* values, std::uint64_t count)
       PACELINE_EXCLUDES(mutex_);
   void announce(std::uint64_t offset) PACELINE_EXCLUDES(mutex_);
+  // Returns the rows of a table that the model must copy after Write. Null means all rows.
+  std::optional<std::vector<std::uint32_t>> changed_rows(std::size_t table)
+      PACELINE_EXCLUDES(mutex_);
+  // Copies these rows of a table to `values`, [rows, columns]. Returns false outside a step.
+  Result<bool> read_rows(std::size_t table, std::span<const std::int64_t> rows,
+                         std::span<float> values) PACELINE_EXCLUDES(mutex_);
+  // Adds `values`, [rows, columns], to the open step's gradient of a table.
+  Status add_rows(std::size_t table, std::span<const std::int64_t> rows,
+                  std::span<const float> values) PACELINE_EXCLUDES(mutex_);
   // The script has trained the batch of next(), and has written its whole gradient. It gives the
   // hyperparameters of each parameter group, or none if the gradient is not finite. `took` is the
   // time that the script would also need for these samples without Paceline.
@@ -66,6 +75,7 @@ class Exchange final : public core::ps::Trainer {
   // The script makes no more steps and waits for the run's end.
   Answer await_end() PACELINE_EXCLUDES(mutex_);
   // Returns the worker's memory for the flat float32 vector, in shards. It is valid until done().
+  // After Write it lacks the tables.
   std::vector<std::span<float>> views() PACELINE_EXCLUDES(mutex_);
   void done() PACELINE_EXCLUDES(mutex_);
   // Returns where the run's first script began (protocol::Welcome::start).
@@ -123,6 +133,8 @@ class Exchange final : public core::ps::Trainer {
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
   core::ps::Shards gradient_ PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
   core::OnFinal on_final_ PACELINE_GUARDED_BY(mutex_);
+  std::span<const core::Table> tables_ PACELINE_GUARDED_BY(mutex_);  // These two as well.
+  std::span<core::RowGradient> table_gradients_ PACELINE_GUARDED_BY(mutex_);
   protocol::Range positions_ PACELINE_GUARDED_BY(mutex_);              // Those of the last step.
   std::vector<std::uint32_t> partitions_ PACELINE_GUARDED_BY(mutex_);  // The same.
   std::vector<protocol::Range> leased_ PACELINE_GUARDED_BY(mutex_);

@@ -39,6 +39,13 @@ core::Measured measure(core::Evaluation& evaluation, const core::Measure& what) 
           .recall = result->recall};
 }
 
+// Only one worker of a run needs its initial values, and usually only once.
+Payload kept_in_file(std::span<const std::byte> bytes, BufferPool& pool) {
+  const std::unique_ptr<Draft> draft = pool.file_draft(bytes.size());
+  draft->append(bytes);
+  return draft->finish();
+}
+
 }  // namespace
 
 Driver::Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& pool,
@@ -50,9 +57,9 @@ Driver::Driver(net::EventLoop& loop, net::TransportOptions options, BufferPool& 
   if (effects_.trainer != nullptr) {
     std::vector<float> parameters(effects_.trainer->info().parameter_count());
     effects_.trainer->initial_parameters(parameters);
-    initial_ = copy_of(std::as_bytes(std::span(parameters)), pool);
+    initial_ = kept_in_file(std::as_bytes(std::span(parameters)), pool);
     if (const Payload state = std::exchange(effects_.optimizer, nullptr)) {
-      initial_state_ = copy_of(state->bytes(), pool);
+      initial_state_ = kept_in_file(state->bytes(), pool);
     }
   }
   if (effects_.trainer != nullptr || effects_.evaluation != nullptr) compute_.emplace();
@@ -198,7 +205,6 @@ void Driver::carry_out(core::Measure&& what) {
 void Driver::carry_out(core::MakeInitial&& initial) {
   const std::size_t size = floats(initial_).size();
   if (size == 0) return;
-  const std::span<const float> state = floats(initial_state_);
   std::size_t room = 0;
   for (const MutablePayload& shard : initial.parameters) room += floats(shard).size();
   const std::size_t vectors = room / size - 1;
@@ -206,15 +212,12 @@ void Driver::carry_out(core::MakeInitial&& initial) {
   for (const MutablePayload& shard : initial.parameters) {
     const std::span<float> part = floats(shard);
     const std::size_t count = part.size() / (1 + vectors);
-    copy_to(floats(initial_).subspan(begin, count), part.begin());
+    read_floats(initial_, begin, part.first(count));
     std::ranges::fill(part.subspan(count), 0.0F);
-    for (std::size_t v = 0; v < vectors && !state.empty(); ++v) {
-      copy_to(state.subspan(v * size + begin, count), part.subspan((1 + v) * count).begin());
-    }
+    for (std::size_t v = 0; v < vectors && initial_state_; ++v)
+      read_floats(initial_state_, v * size + begin, part.subspan((1 + v) * count, count));
     begin += count;
   }
-  initial_->evict(initial_->bytes());
-  if (initial_state_) initial_state_->evict(initial_state_->bytes());
 }
 
 void Driver::carry_out(core::Log&& log) { effects_.log(log); }

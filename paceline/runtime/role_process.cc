@@ -7,6 +7,7 @@
 #include <tuple>
 #include <utility>
 
+#include "paceline/algo/optim/shard_optimizer.h"
 #include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cluster/coordinator_keeper.h"
@@ -370,17 +371,19 @@ Result<int> work(RunProcess& process, core::ps::Trainer& trainer,
 }  // namespace
 
 core::HostLoad load_of(const core::ps::TrainerInfo& info, const store::RunSpec& config) {
-  protocol::OptimizerConfig servers = core::ps::to_protocol(config.optimizer.config);
-  if (!info.optimizer_configs.empty()) servers = info.optimizer_configs.front();
+  std::vector<optim::OptimizerConfig> optimizers;
+  for (const auto& each : info.optimizer_configs)
+    optimizers.push_back(core::ps::from_protocol(each));
+  if (optimizers.empty()) optimizers = {config.optimizer.config};
+  const auto servers = optim::ShardOptimizer::make(optimizers, 0, {});
   const auto policy = sync::make_policy(config.sync.policy);
   return {.is_lockstep = false,
           .parameters = info.parameter_count(),
-          .server_vectors = servers.name != "sgd"  ? 2U
-                            : servers.momentum > 0 ? 1U
-                                                   : 0U,
+          .server_vectors = servers ? static_cast<std::uint32_t>(servers->state_vectors()) : 0,
           .own = info.memory,
           .is_asynchronous = policy && (*policy)->is_asynchronous(),
-          .compression = config.sync.compression_type()};
+          .compression = config.sync.compression_type(),
+          .table_floats = info.parameter_count() - dense_count(info.tensors)};
 }
 
 int run_role(const std::string& folder, NodeId node) {

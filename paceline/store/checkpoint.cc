@@ -33,8 +33,9 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Range, begin, count)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Fact, topic, name, value, numbers, tolerance, is_decisive,
                                    is_editable)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(PolicyState, superstep, behind)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(OptimizerConfig, name, momentum, nesterov, weight_decay, beta1,
-                                   beta2, eps)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(OptimizerConfig, name, momentum, nesterov,
+                                                weight_decay, beta1, beta2, eps, lr_decay,
+                                                initial_accumulator_value)
 }  // namespace paceline::protocol
 namespace paceline::core {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Difference, kind, text)

@@ -31,6 +31,8 @@ template <typename C, typename Visit>
 void each_key(C& config, const Visit& visit) {
   auto& [run, model, data, train, optimizer, sync, code, cluster] = config;
   const bool is_sgd = optimizer.config.name == "sgd";
+  const bool is_adagrad = optimizer.config.name == "adagrad";
+  const bool is_adam = !is_sgd && !is_adagrad;
   const bool is_step = optimizer.schedule.name == optim::ScheduleName::Step;
   constexpr Limits kName{1};
   constexpr Limits kAbove0{0, kNoLimit, true};
@@ -154,7 +156,10 @@ void each_key(C& config, const Visit& visit) {
           "number of evaluations without a lower one. 0: off.",
           {0, 1e6}},
       train.patience);
-  visit(Key{"optimizer.name", "sgd, adam or adamw."}, optimizer.config.name);
+  visit(Key{"optimizer.name",
+            "sgd, adam, adamw, adagrad or sparse_adam. Tables need sgd without momentum, adagrad "
+            "or sparse_adam."},
+        optimizer.config.name);
   visit(Key{"optimizer.lr", "Learning rate.", {0, std::numeric_limits<float>::max(), true}},
         optimizer.lr);
   visit(Key{"optimizer.momentum", "sgd: at least 0, less than 1.", {}, is_sgd},
@@ -163,12 +168,22 @@ void each_key(C& config, const Visit& visit) {
         optimizer.config.nesterov);
   visit(Key{"optimizer.weight_decay", "Weight decay, as in PyTorch."},
         optimizer.config.weight_decay);
-  visit(Key{"optimizer.beta1", "adam, adamw: decay of the mean.", {}, !is_sgd},
+  visit(Key{"optimizer.beta1", "adam, adamw, sparse_adam: decay of the mean.", {}, is_adam},
         optimizer.config.beta1);
-  visit(Key{"optimizer.beta2", "adam, adamw: decay of the mean square.", {}, !is_sgd},
+  visit(Key{"optimizer.beta2", "adam, adamw, sparse_adam: decay of the mean square.", {}, is_adam},
         optimizer.config.beta2);
-  visit(Key{"optimizer.eps", "adam, adamw: term added to the denominator.", {}, !is_sgd},
+  visit(Key{"optimizer.eps", "All but sgd: term added to the denominator.", {}, !is_sgd},
         optimizer.config.eps);
+  visit(Key{"optimizer.lr_decay",
+            "adagrad: decay of the learning rate, as in PyTorch.",
+            {},
+            is_adagrad},
+        optimizer.config.lr_decay);
+  visit(Key{"optimizer.initial_accumulator_value",
+            "adagrad: first value of the sum of squares.",
+            {},
+            is_adagrad},
+        optimizer.config.initial_accumulator_value);
   visit(Key{"optimizer.lr_scale",
             "`per_sample`: scales the learning rate of an update by its share of a superstep's "
             "samples. `sqrt_workers`: also by the square root of the number of workers. "

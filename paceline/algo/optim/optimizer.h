@@ -14,13 +14,15 @@ namespace paceline::optim {
 // Holds the [optimizer] table of a configuration, without the learning rate. The run owns the
 // learning rate (schedule.h) and passes it with each step.
 struct OptimizerConfig {
-  std::string name = "sgd";  // sgd, adam, adamw
+  std::string name = "sgd";  // sgd, adam, adamw, adagrad, sparse_adam
   double momentum = 0;       // sgd: 0 <= momentum < 1
   bool nesterov = false;     // sgd: looks ahead along the momentum; needs momentum > 0
-  double weight_decay = 0;   // >= 0. sgd, adam: added to the gradient (L2); adamw: decoupled
-  double beta1 = 0.9;        // adam, adamw: decay of the mean, 0 <= beta1 < 1
-  double beta2 = 0.999;      // adam, adamw: decay of the mean square, 0 <= beta2 < 1
-  double eps = 1e-8;         // adam, adamw: > 0
+  double weight_decay = 0;   // >= 0. adamw: decoupled; sparse_adam: 0; else added to the gradient
+  double beta1 = 0.9;        // adam, adamw, sparse_adam: decay of the mean, 0 <= beta1 < 1
+  double beta2 = 0.999;      // the same three: decay of the mean square, 0 <= beta2 < 1
+  double eps = 1e-8;         // all but sgd: > 0
+  double lr_decay = 0;       // adagrad: >= 0
+  double initial_accumulator_value = 0;  // adagrad: >= 0
 
   bool operator==(const OptimizerConfig&) const = default;
 };
@@ -45,7 +47,7 @@ class Optimizer {
 
   // Applies the same update in pieces, for a gradient that is decoded in blocks that stay in the
   // cache. Call begin(), then move() each element once, in ranges of any order. The result has the
-  // same bits as that of step().
+  // same bits as that of step(). An update of a table moves only some rows.
   virtual void begin(float lr, const Backdating& backdating = {}) = 0;
   // Both spans start at element `first` of the shard. They must end at or before size().
   virtual void move(std::size_t first, std::span<float> parameters,
@@ -67,6 +69,8 @@ Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config,
 
 // Only checks the config, for a program that has no shard.
 Status check(const OptimizerConfig& config);
+// Checks that the rule leaves a row without a gradient alone, as a table needs.
+Status check_for_table(const OptimizerConfig& config);
 // Checks that an optimizer which was made with `first` has the state that `later` needs.
 Status check_change(const OptimizerConfig& first, const OptimizerConfig& later);
 

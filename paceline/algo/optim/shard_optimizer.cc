@@ -27,10 +27,13 @@ Result<ShardOptimizer> ShardOptimizer::make(std::span<const OptimizerConfig> con
   for (const ShardPart& part : parts.empty() ? std::span(&whole, 1) : parts) {
     shard.parts_.push_back({begin, begin + part.count, part.kind, part.group});
     begin += part.count;
-    if (part.kind != TensorKind::Trained) continue;
+    if (!is_trained(part.kind)) continue;
     if (part.group >= configs.size()) {
       return fail(Code::InvalidArgument, cat("no optimizer for group ", part.group,
                                              " of the parameters, there are ", configs.size()));
+    }
+    if (part.kind == TensorKind::Table) {
+      if (auto ok = check_for_table(configs[part.group]); !ok) return fail(ok.error());
     }
     shard.parts_.back().optimizer = make_optimizer(configs[part.group], part.count).value();
   }
@@ -45,6 +48,10 @@ Status ShardOptimizer::check(std::span<const Hyperparameters> scheduled) const {
   }
   for (std::size_t g = 0; g < scheduled.size(); ++g) {
     if (auto ok = check_change(configs_[g], scheduled[g].config); !ok) return ok;
+  }
+  for (const Part& part : parts_) {
+    if (scheduled.empty() || part.kind != TensorKind::Table) continue;
+    if (auto ok = check_for_table(scheduled[part.group].config); !ok) return ok;
   }
   return {};
 }
@@ -105,7 +112,7 @@ double ShardOptimizer::squared_norm(std::size_t first, std::span<const float> me
   for (auto part = std::ranges::upper_bound(parts_, first, {}, &Part::end); !mean.empty(); ++part) {
     PACELINE_CHECK(part != parts_.end(), "the range lies in the shard");
     const auto values = mean.first(std::min(mean.size(), part->end - first));
-    if (part->kind == TensorKind::Trained)
+    if (is_trained(part->kind))
       sum += std::transform_reduce(values.begin(), values.end(), 0.0, std::plus{}, square);
     mean = mean.subspan(values.size());
     first += values.size();

@@ -26,6 +26,7 @@ struct Hyperparameters {
 
 // Updates one shard of a model. The rule for each part depends on its kind:
 //   trained: an optimizer of its own updates it, with the config of its group;
+//   table: the same, but an update moves only the rows that have a gradient;
 //   buffer (running statistics): w <- w - share mean, because workers push old - new values;
 //   frozen: it never changes, whatever workers push.
 // The result does not depend on how a model is cut into shards and ranges.
@@ -36,16 +37,17 @@ class ShardOptimizer {
  public:
   // `configs` has one entry for each parameter group, and at least one. `parts` covers the shard in
   // order, so its counts add up to `size`. If `parts` is empty, all parameters are trained in group
-  // 0. Fails if this build does not know an optimizer, or if a group has none.
+  // 0. Fails if this build does not know an optimizer, if a group has none, or if a table has one
+  // that would move all its rows.
   static Result<ShardOptimizer> make(std::span<const OptimizerConfig> configs, std::size_t size,
                                      std::span<const ShardPart> parts);
 
   // Fails unless `scheduled` is empty, or has a possible entry for each group.
   Status check(std::span<const Hyperparameters> scheduled) const;
 
-  // Starts one update. Then move() each element once, in ranges of any order. `share` (0 to 1) is
-  // the share of its planned samples that the update has. `scheduled` must have passed check().
-  // If it is empty, each group has its first config and the learning rate `lr`.
+  // Starts one update. Then move() each dense element and each touched row once, in any order.
+  // `share` (0 to 1) is the share of its planned samples that the update has. `scheduled` must have
+  // passed check(). If it is empty, each group has its first config and the learning rate `lr`.
   void begin(float lr, float share, const Backdating& backdating = {},
              std::span<const Hyperparameters> scheduled = {}, const Clipping& clipping = {});
   // Both spans start at element `first` of the shard.

@@ -66,8 +66,9 @@ Compression CompressionChoice::for_link(Time now, const PushId& push) {
   const WorkerId worker = push.worker;
   const std::optional<LinkStats>& link = stats_.workers[worker.value].link;
   if (!link) return Compression::Float32;
-  const auto model_bytes = static_cast<double>(sizeof(float) * stats_.model.parameter_count);
-  const double seconds = transfers_per_step() * model_bytes / link->bytes_per_second;
+  const auto dense_bytes = static_cast<double>(
+      sizeof(float) * (stats_.model.parameter_count - stats_.model.table_floats));
+  const double seconds = transfers_per_step() * dense_bytes / link->bytes_per_second;
   const double tolerated = std::max(kMinSeconds, kMaxShare * step_seconds(worker));
   LinkTrial::State state = LinkTrial::State::Float32;
   if (link->bytes_per_second <= kFastLink && seconds >= tolerated)

@@ -89,9 +89,8 @@ void Metrics::reported(WorkerId id, const protocol::Progress& progress) {
   if (!progress.problem.empty()) note_problem(id, progress);
   stats_.bytes.pushed += progress.pushed_bytes;
   stats_.workers[id.value].pushed_bytes += progress.pushed_bytes;
-  if (progress.pushed_bytes > 0) stats_.bytes.plain += sizeof(float) * stats_.model.parameter_count;
   stats_.bytes.pulled += progress.pulled_bytes;
-  stats_.bytes.plain += progress.plain_pulled_bytes;
+  stats_.bytes.plain += progress.plain_bytes;
 }
 
 // A worker's report may arrive before or after the servers' report of its empty push.

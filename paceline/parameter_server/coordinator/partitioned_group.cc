@@ -15,7 +15,7 @@ PartitionedGroup::PartitionedGroup(Run run, protocol::Coding coding) : run_(std:
   const CodeLibrary& codes = *run_.options.codes;
   const auto adopt = [&](protocol::Coding chosen) {
     chosen.seed = run_.options.seed;
-    chosen.has_plain_pushes = run_.options.stream_unit == StreamUnit::Batches;
+    chosen.has_plain_pushes = run_.has_plain_pushes;
     return !chosen.partitions.empty() && plan(codes, std::move(chosen));
   };
   if (adopt(std::move(coding)) && code().partitions() == run_.partitions) return;

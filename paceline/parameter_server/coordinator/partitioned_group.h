@@ -19,6 +19,7 @@ class PartitionedGroup final : public CodeGroup {
     const PartitionHolders& holders;
     std::string spec;  // A repetition code that exists.
     std::uint32_t partitions = 0;
+    bool has_plain_pushes = false;  // See protocol::Coding.
   };
 
   // If `coding` is no code for the run's partitions, the group is a placeholder. That is made for a

@@ -50,8 +50,11 @@ Strategy::Strategy(const CoordinatorOptions& options, std::unique_ptr<sync::Sync
 void Strategy::set_partitions(std::uint32_t count, protocol::Coding coding) {
   partitions_ = count;
   if (!splits_data()) return;
+  const bool has_plain_pushes =
+      coding.has_plain_pushes || options_.stream_unit == StreamUnit::Batches;
   regroup(std::make_unique<PartitionedGroup>(
-      PartitionedGroup::Run{options_, holders_, partition_code_, count}, std::move(coding)));
+      PartitionedGroup::Run{options_, holders_, partition_code_, count, has_plain_pushes},
+      std::move(coding)));
 }
 
 Status Strategy::check(const protocol::Join& join) const {
@@ -80,6 +83,7 @@ Status Strategy::check(const protocol::Join& join) const {
                 "it reads ahead, but a gradient code leases one step at a time");
   }
   if (will_split) return {};
+  if (code() && has_tables(join.tensors)) return fail(no_code_for_tables(options_.code));
   if (is_script && count > 1) {
     return fail(Code::InvalidArgument, "this run's method cannot train on paceline.partitioned()",
                 "train with --sync bsp or --code frc:s=1");
@@ -91,10 +95,12 @@ Status Strategy::check(const protocol::Join& join) const {
               "copy the others to it, or train with --sync bsp or --code frc:s=1");
 }
 
-void Strategy::take(WorkerId worker, const Machine& host,
-                    const protocol::DataPartitions& partitions) {
-  if (!partitions_) set_partitions(partitions_in(partitions), {});
-  holders_.take(worker, host, partitions);
+void Strategy::take(WorkerId worker, const Machine& host, const protocol::Join& join) {
+  if (!partitions_) set_partitions(partitions_in(join.partitions), {});
+  // Only the first worker of a C++ model can change the code here. No server has that code yet.
+  if (splits_data() && has_tables(join.tensors) && group_->coding().needs_decoding())
+    set_partitions(*partitions_, {.has_plain_pushes = true});
+  holders_.take(worker, host, join.partitions);
 }
 
 void Strategy::adopt(const protocol::Register& server) {

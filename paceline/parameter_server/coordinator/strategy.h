@@ -38,10 +38,10 @@ class Strategy {
   const PartitionHolders& holders() const { return holders_; }
   // Returns the partitions of the data that the worker computes, or none if each worker has all.
   std::span<const std::uint32_t> partitions_of(WorkerId worker) const;
-  // The error says why the worker's data does not fit into the run.
+  // The error says why the worker's data or its tables do not fit into the run.
   Status check(const protocol::Join& join) const;
-  // Takes the partitions of an admitted worker. They have passed check().
-  void take(WorkerId worker, const Machine& host, const protocol::DataPartitions& partitions);
+  // Takes the partitions of an admitted worker, which has passed check().
+  void take(WorkerId worker, const Machine& host, const protocol::Join& join);
   // With partitioned data, a new coordinator goes on with the code that the servers have. It could
   // make one only after all workers have named their partitions, and some may be frozen.
   void adopt(const protocol::Register& server);

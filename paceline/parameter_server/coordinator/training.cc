@@ -39,6 +39,7 @@ Training::Training(Parts parts, RunState state)
       quarantine_({out_, metrics_.stats(), roster_, ledger_}, options_.samples == 0),
       last_ready_at_(out_.now()) {
   metrics_.stats().model.parameter_count = roster_.parameter_count();
+  metrics_.stats().model.table_floats = roster_.parameter_count() - dense_count(roster_.tensors());
   metrics_.training_began(ledger_, roster_.dataset_size());
   checkpointer_.start(ledger_.applied_units());
   out_.log(Level::Info,

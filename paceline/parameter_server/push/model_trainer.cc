@@ -40,9 +40,16 @@ void ModelTrainer::initial_parameters(std::span<float> parameters) {
 
 Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                                                    ConstShards parameters, Shards gradient) {
+  source_.update_tables(batch.tables);
   if (batch.cancelled) return fail(Code::Cancelled, "the gradient was cancelled");
   auto samples = samples_of(batch);
   if (!samples) return fail(samples.error());
+  protocol::Reduction reduction;
+  if (!batch.partitions.empty()) reduction.weight = static_cast<double>(samples->size());
+  if (samples->empty()) {  // The step has no samples in these partitions.
+    for (const std::span<float> shard : gradient) std::ranges::fill(shard, 0.0F);
+    return BatchResult{.reduction = reduction};
+  }
   // The seed depends on the samples alone, so dropout is the same whoever computes the batch.
   Rng rng = Rng(batch.seed).stream("batch", batch.begin);
   for (const std::uint32_t partition : batch.partitions) rng = rng.stream("partition", partition);
@@ -51,13 +58,15 @@ Result<BatchResult> ModelTrainer::compute_gradient(const BatchRequest& batch,
                     .gradient = {gradient.begin(), gradient.end()},
                     .seed = rng.next(),
                     .cancelled = &batch.cancelled,
-                    .on_final = batch.on_final};
+                    .on_final = batch.on_final,
+                    .tables = batch.tables,
+                    .table_gradients = batch.table_gradients};
   auto result = source_.gradient(task);
   if (!result) return fail(result.error());
   if (!result->is_finite) {
     result->is_finite = std::ranges::all_of(gradient, [](auto shard) { return is_finite(shard); });
   }
-  if (*result->is_finite) return BatchResult{.loss = result->loss};
+  if (*result->is_finite) return BatchResult{.loss = result->loss, .reduction = reduction};
   if (batch.failed_loss != nullptr) *batch.failed_loss = result->loss;
   return fail(Code::InvalidArgument,
               cat("the gradient is not finite (loss ", static_cast<double>(result->loss), ")"),

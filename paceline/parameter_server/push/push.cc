@@ -15,6 +15,7 @@
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"
+#include "paceline/parameter_server/tables/table_push.h"
 
 namespace paceline::core::ps {
 namespace {
@@ -123,14 +124,14 @@ Result<std::shared_ptr<GradientEncoder>> make_group_encoder(const EncoderOptions
       std::ranges::max(groups[slot]) >= options.partition_sizes.size()) {
     return fail(Code::InvalidArgument, "the run's code is for other partitions");
   }
-  return with_quantization(std::make_shared<GroupEncoder>(options, groups[slot]), options,
-                           groups[slot].front());
+  const auto plain = std::make_shared<GroupEncoder>(options, groups[slot]);
+  return with_tables(with_quantization(plain, options, groups[slot].front()), options);
 }
 
 // This merger takes the weighted mean of pushes without a code.
 class PlainMerger final : public PushMerger {
  public:
-  explicit PlainMerger(const protocol::Configure& configure) : size_(configure.count) {}
+  explicit PlainMerger(const protocol::Configure& configure) : size_(dense_count_of(configure)) {}
 
   Status check(const protocol::Push& push, const Payload& payload, Version) override {
     const std::size_t bytes = size_of(payload);
@@ -176,9 +177,17 @@ class PlainMerger final : public PushMerger {
 
 }  // namespace
 
+Error no_code_for_tables(const std::string& code) {
+  return {Code::InvalidArgument,
+          cat("the gradient code '", code, "' cannot send the rows of a sparse table"),
+          "use --sync bsp or --sync elastic_bsp, or make the table dense. On partitioned data, "
+          "--code frc:s=1 takes tables too"};
+}
+
 protocol::OptimizerConfig to_protocol(const optim::OptimizerConfig& config) {
-  return {config.name,  config.momentum, config.nesterov, config.weight_decay,
-          config.beta1, config.beta2,    config.eps};
+  return {config.name,         config.momentum, config.nesterov,
+          config.weight_decay, config.beta1,    config.beta2,
+          config.eps,          config.lr_decay, config.initial_accumulator_value};
 }
 
 void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
@@ -193,8 +202,9 @@ void merge_hyperparameters(std::vector<protocol::Hyperparameters>& chosen,
 }
 
 optim::OptimizerConfig from_protocol(const protocol::OptimizerConfig& optimizer) {
-  return {optimizer.name,  optimizer.momentum, optimizer.nesterov, optimizer.weight_decay,
-          optimizer.beta1, optimizer.beta2,    optimizer.eps};
+  return {optimizer.name,         optimizer.momentum, optimizer.nesterov,
+          optimizer.weight_decay, optimizer.beta1,    optimizer.beta2,
+          optimizer.eps,          optimizer.lr_decay, optimizer.initial_accumulator_value};
 }
 
 std::optional<std::uint32_t> slot_in(const protocol::Coding& coding, WorkerId worker) {
@@ -261,17 +271,21 @@ MoreComputed carry_out(const ComputeMore& more) {
 Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOptions& options,
                                                                const CodeLibrary* codes) {
   if (options.coding.spec.empty())
-    return with_quantization(std::make_shared<PlainEncoder>(options), options);
+    return with_tables(with_quantization(std::make_shared<PlainEncoder>(options), options),
+                       options);
   if (codes == nullptr) return fail(no_codes(options.coding));
   const std::optional<std::uint32_t> slot = slot_in(options.coding, options.worker);
   if (!slot) return std::make_shared<PlainEncoder>(options);  // It gets no step.
   if (options.coding.has_plain_pushes) return make_group_encoder(options, *slot);
+  if (has_tables(options.tensors)) return fail(no_code_for_tables(options.coding.spec));
   return codes->encoder(options);
 }
 
 Result<std::unique_ptr<PushMerger>> make_push_merger(const protocol::Configure& configure,
                                                      const CodeLibrary* codes) {
-  if (!configure.coding.needs_decoding()) return std::make_unique<PlainMerger>(configure);
+  if (!configure.coding.needs_decoding())
+    return with_tables(std::make_unique<PlainMerger>(configure), configure);
+  if (!table_parts(configure.parts).empty()) return fail(no_code_for_tables(configure.coding.spec));
   if (codes == nullptr) return fail(no_codes(configure.coding));
   return codes->merger(configure);
 }

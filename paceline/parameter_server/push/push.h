@@ -16,6 +16,7 @@
 #include "paceline/base/worker_table.h"
 #include "paceline/core/outbox.h"
 #include "paceline/parameter_server/push/trainer.h"
+#include "paceline/parameter_server/tables/row_codec.h"
 #include "paceline/protocol/messages.h"
 
 // A gradient code changes what a worker computes and how a server gets the mean. It does not change
@@ -28,6 +29,8 @@
 namespace paceline::core::ps {
 
 class CodeLibrary;  // codes.h
+
+Error no_code_for_tables(const std::string& code);
 
 // Merges the hyperparameters of another gradient of the same update into `chosen`. All workers
 // follow one schedule. The highest learning rate counts, because a skipped step has a rate of 0. A
@@ -92,15 +95,16 @@ Result<std::shared_ptr<GradientEncoder>> make_gradient_encoder(const EncoderOpti
 struct HeldPush {
   PushId push;
   std::uint64_t samples = 0;
-  Payload payload;  // Without a code, null if the push has no samples.
+  Payload payload;  // The dense values. Without a code, null if there are none or no samples.
   std::vector<protocol::Hyperparameters> hyperparameters;
   std::uint64_t failed = 0;
   double norm = 0;
   Version version = 0;  // Version from which its worker started.
   protocol::Reduction reduction = {};
   protocol::Arrival arrival = {};
-  Time reported{};  // Time of the last report to the coordinator.
-  Duration wait{};  // Delay until the next report. 0 before the first.
+  RowSection rows = {};  // Empty if the push has no samples.
+  Time reported{};       // Time of the last report to the coordinator.
+  Duration wait{};       // Delay until the next report. 0 before the first.
 };
 
 // Names the push that a worker makes from these parameters.
@@ -144,9 +148,10 @@ class PushMerger {
   virtual Status check(const protocol::Push& push, const Payload& payload, Version version) = 0;
 
   // Calls take() with the weighted mean of the update's gradients. It does so block by block, in
-  // any order, and each number of the shard comes once. Blocks are small enough to stay in the
-  // cache. `first` is the block's offset in the shard. `pushes` are in the order of the update,
-  // whose weight is above 0. Clipping merges an update twice, and gets the same mean.
+  // any order. Each dense value of the shard and each touched row comes once. Blocks are small
+  // enough to stay in the cache. `first` is the block's offset in the shard. `pushes` are in the
+  // order of the update, whose weight is above 0. Clipping merges an update twice, and gets the
+  // same mean.
   using Take = std::function<void(std::size_t first, std::span<const float> mean)>;
   virtual Status merge(const protocol::Update& update, std::span<const HeldPush* const> pushes,
                        const Take& take) = 0;

@@ -54,6 +54,9 @@ struct BatchRequest {
   float* failed_loss = nullptr;
   // Unless this is empty, the batch has only the range's samples of these partitions of the data.
   std::span<const std::uint32_t> partitions = {};
+  // A trainer with a copy of its own must take the changed rows, even if the batch is cancelled.
+  std::span<const Table> tables = {};
+  std::span<RowGradient> table_gradients = {};  // [tables] Output. They start without rows.
 };
 
 struct BatchResult {
@@ -65,7 +68,7 @@ struct BatchResult {
   std::vector<protocol::Finding> findings = {};  // All so far, oldest first.
 };
 
-// Views of the flat float32 parameter vector, with one span for each shard.
+// Views of the flat float32 parameter vector without its tables, with one span for each shard.
 using Shards = std::span<const std::span<float>>;
 using ConstShards = std::span<const std::span<const float>>;
 

@@ -1,5 +1,6 @@
 #include "paceline/parameter_server/quantization/pull_decoder.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "paceline/parameter_server/quantization/pull_codec.h"
@@ -11,8 +12,8 @@ PullDecoder::PullDecoder(Outbox& out, BufferPool& pool, std::span<const Tensor> 
                          std::span<const protocol::Shard> shards)
     : out_(out), pool_(pool) {
   for (const protocol::Shard& shard : shards) {
-    shards_.push_back(
-        {parts_in(tensors, shard.begin, shard.begin + shard.count), shard.count * sizeof(float)});
+    shards_.push_back({parts_in(tensors, shard.begin, shard.begin + shard.count),
+                       dense_count_in(tensors, shard.begin, shard.count) * sizeof(float)});
   }
 }
 
@@ -20,8 +21,9 @@ Payload PullDecoder::decode(std::uint32_t server, const protocol::Parameters& he
                             const Payload& payload) {
   Shard& shard = shards_[server];
   const protocol::PullFormat& format = head.format;
-  pulled_bytes_ += size_of(payload);
-  plain_bytes_ += shard.plain_size;
+  pulled_bytes_ += head.rows.bytes + size_of(payload);
+  plain_bytes_ += head.rows.bytes + shard.plain_size;
+  if (shard.plain_size == 0) return pool_.take(0);  // The shard has only tables.
   if (!is_quantized(format.compression.type)) shard.view = nullptr;
   if (format.view == 0) return payload;
 
@@ -60,17 +62,11 @@ Payload PullDecoder::next_view(const Shard& shard, const protocol::PullFormat& f
   return view;
 }
 
-Payload PullDecoder::best_weights(std::uint32_t server, const protocol::PullFormat& format,
-                                  const Payload& payload) const {
-  const Shard& shard = shards_[server];
-  if (format.has_exact && size_of(payload) >= shard.plain_size)
-    return slice(payload, 0, shard.plain_size);
-  return shard.has(format.server_process, format.view) ? shard.view : nullptr;
-}
-
 std::vector<Payload> PullDecoder::take_exact() {
   std::vector<Payload> exact;
+  if (std::ranges::none_of(shards_, [](const Shard& shard) { return !!shard.exact; })) return exact;
   for (Shard& shard : shards_) {
+    if (shard.plain_size == 0) shard.exact = pool_.take(0);
     if (shard.exact) exact.push_back(std::exchange(shard.exact, nullptr));
   }
   if (exact.size() < shards_.size()) exact.clear();
@@ -79,7 +75,7 @@ std::vector<Payload> PullDecoder::take_exact() {
 
 void PullDecoder::report_traffic(protocol::Progress& progress) {
   progress.pulled_bytes = std::exchange(pulled_bytes_, 0);
-  progress.plain_pulled_bytes = std::exchange(plain_bytes_, 0);
+  progress.plain_bytes += std::exchange(plain_bytes_, 0);
 }
 
 }  // namespace paceline::core::ps

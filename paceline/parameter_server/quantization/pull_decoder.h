@@ -18,12 +18,9 @@ class PullDecoder {
   PullDecoder(Outbox& out, BufferPool& pool, std::span<const Tensor> tensors,
               std::span<const protocol::Shard> shards);
 
-  // Returns the float32 weights for the step, or null. Call it also for a cancelled step, because
-  // the next difference builds on its view.
+  // Returns the dense float32 weights for the step, or null. Call it also for a cancelled step,
+  // because the next difference builds on its view.
   Payload decode(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
-  // Returns the most precise float32 weights of a message that decode() has just taken, or null.
-  Payload best_weights(std::uint32_t server, const protocol::PullFormat& format,
-                       const Payload& payload) const;
   // Returns the exact shards that came beside the last views, or nothing if one is missing.
   std::vector<Payload> take_exact();
 

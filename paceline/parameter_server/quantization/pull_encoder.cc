@@ -27,6 +27,7 @@ Payload concatenate(std::span<const std::span<const std::byte>> sections, Buffer
 
 bool PullEncoder::quantizes(const protocol::Quantization& choice) const {
   return is_quantized(choice.compression.type) && !parts_.configure.parts.empty() &&
+         !parts_.shard.dense().empty() &&
          std::ranges::count(choice.local_servers, parts_.server) == 0;
 }
 
@@ -65,7 +66,7 @@ bool PullEncoder::forget_undecodable(NodeId worker, std::uint64_t view) {
 
 void PullEncoder::advance(View& view, CompressionSpec compression, Version version) {
   if (view.compression == compression && view.version == version) return;
-  const std::span<const float> weights = parts_.shard.parameters();
+  const std::span<const float> weights = parts_.shard.dense();
   const PullCodec codec(compression, parts_.configure.parts);
   const MutablePayload bytes = parts_.pool.take(codec.size());
   const std::uint64_t seed = Rng(version).stream("pull", parts_.server).next();
@@ -89,7 +90,7 @@ Payload PullEncoder::payload_for(Receiver& receiver, const View& view,
   if (view.history.end() - missing == 1 && !format.has_exact) return missing->bytes;
 
   std::vector<std::span<const std::byte>> sections;
-  if (format.has_exact) sections.push_back(std::as_bytes(parts_.shard.parameters()));
+  if (format.has_exact) sections.push_back(std::as_bytes(parts_.shard.dense()));
   if (missing == view.history.end() && format.base != view.number) {
     format.base = 0;
     receiver.last_whole = view.number;

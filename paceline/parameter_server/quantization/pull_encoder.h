@@ -30,7 +30,7 @@ class PullEncoder {
   };
   explicit PullEncoder(Parts parts) : parts_(parts) {}
 
-  // Returns the payload for `head`, which has the shard's version, and fills in its formats.
+  // Returns the dense values for `head`, which has the shard's version, and fills in its formats.
   Payload encode(const protocol::Recipient& recipient, protocol::Parameters& head);
   bool needs_snapshot(const protocol::Recipient& recipient) const;
 

@@ -54,6 +54,7 @@ std::uint32_t Piece::seed(std::uint64_t of_payload) const {
 ShardLayout::ShardLayout(CompressionSpec compression, std::span<const ShardPart> parts,
                          Direction direction) {
   for (const ShardPart& part : parts) {
+    if (part.kind == TensorKind::Table) break;
     for (std::uint64_t done = 0; done < part.count;) {
       const TensorShape shape = next_matrix(part, done);
       Piece piece = piece_of(compression, part.kind, shape, direction == Direction::Push);

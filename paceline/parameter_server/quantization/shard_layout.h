@@ -29,7 +29,7 @@ struct Piece {
 //
 // No piece spans two tensors, because their scales differ. Buffers stay float32, because a rounding
 // error could make a running variance negative. Under LowRank, short vectors and thin matrices use
-// Int4, and long vectors have only signs.
+// Int4, and long vectors have only signs. Tables have no pieces, because they are sent as rows.
 struct ShardLayout {
   // Only a push has scales for rows and columns, because no optimizer state sees a pull's error.
   enum class Direction : std::uint8_t { Push, Pull };

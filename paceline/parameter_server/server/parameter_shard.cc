@@ -33,6 +33,7 @@ Status ParameterShard::configure(const protocol::Configure& configure) {
   if (!optimizer) return fail(optimizer.error());
   optimizer_ = std::move(*optimizer);
   parameters_.resize(configure.count);
+  dense_count_ = dense_count_of(configure);
   return {};
 }
 
@@ -65,32 +66,42 @@ Result<double> ParameterShard::squared_norm(const protocol::Update& update,
   return std::isfinite(sum) ? sum : protocol::kMaxSquaredNorm;
 }
 
-Status ParameterShard::apply(const protocol::Update& update,
-                             std::span<const HeldPush* const> pushes, PushMerger& merger,
-                             bool will_be_sent) {
-  if (update.weight == 0) return {};
+Result<std::vector<std::uint64_t>> ParameterShard::apply(const protocol::Update& update,
+                                                         std::span<const HeldPush* const> pushes,
+                                                         PushMerger& merger, bool will_be_sent) {
+  std::vector<std::uint64_t> rows;
+  if (update.weight == 0) return rows;
   std::vector<protocol::Hyperparameters> scheduled;
   for (const HeldPush* push : pushes) merge_hyperparameters(scheduled, push->hyperparameters);
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   optimizer_->begin(update.lr, update.share, {share, rate, behind}, for_optimizer(scheduled),
                     clipping_of(update));
-  const MutablePayload copy =
-      will_be_sent ? pool_->take(parameters_.size() * sizeof(float)) : MutablePayload();
+  const MutablePayload copy = will_be_sent ? pool_->take(dense().size_bytes()) : MutablePayload();
   Status merged = merger.merge(update, pushes, [&](std::size_t first, std::span<const float> mean) {
     const auto moved = std::span(parameters_).subspan(first, mean.size());
     optimizer_->move(first, moved, mean);
-    if (copy) copy_to(moved, floats(copy).subspan(first).begin());
+    if (first >= dense_count_) {
+      rows.push_back(first);
+    } else if (copy) {
+      copy_to(moved, floats(copy).subspan(first).begin());
+    }
   });
-  if (merged) merger.end_update();
   snapshot_ = merged ? copy : nullptr;
-  return merged;
+  if (!merged) return fail(merged.error());
+  merger.end_update();
+  return rows;
 }
 
 const Payload& ParameterShard::snapshot() {
   if (snapshot_) return snapshot_;
-  const MutablePayload copy = pool_->take(parameters_.size() * sizeof(float));
-  copy_to(parameters_, floats(copy).begin());
+  const MutablePayload copy = pool_->take(dense().size_bytes());
+  copy_to(dense(), floats(copy).begin());
   return snapshot_ = copy;
+}
+
+Payload ParameterShard::whole() {
+  if (dense_count_ == parameters_.size()) return snapshot();
+  return copy_of(std::as_bytes(parameters()), *pool_);
 }
 
 }  // namespace paceline::core::ps

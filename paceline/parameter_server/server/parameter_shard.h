@@ -24,6 +24,7 @@ class ParameterShard {
 
   // All other methods need a configured shard.
   std::span<const float> parameters() const { return parameters_; }
+  std::span<const float> dense() const { return parameters().first(dense_count_); }
   void set_parameters(std::span<const float> values);
   // Returns false, and changes nothing, if the state does not fit the optimizer.
   bool set_state(std::span<const float> vectors, std::span<const float> scalars) {
@@ -38,14 +39,17 @@ class ParameterShard {
   Result<double> squared_norm(const protocol::Update& update,
                               std::span<const HeldPush* const> pushes, PushMerger& merger) const;
   // Merges the pushes and moves the parameters in one pass over memory. With `will_be_sent`, the
-  // same pass makes the next snapshot.
-  Status apply(const protocol::Update& update, std::span<const HeldPush* const> pushes,
-               PushMerger& merger, bool will_be_sent);
-  const Payload& snapshot();
+  // same pass makes the next snapshot. Returns the ascending places of the rows that have moved.
+  Result<std::vector<std::uint64_t>> apply(const protocol::Update& update,
+                                           std::span<const HeldPush* const> pushes,
+                                           PushMerger& merger, bool will_be_sent);
+  const Payload& snapshot();  // It has only the dense values.
+  Payload whole();            // Like a snapshot, but with the tables.
 
  private:
   BufferPool* pool_;
   std::vector<float> parameters_;
+  std::size_t dense_count_ = 0;
   std::optional<optim::ShardOptimizer> optimizer_;
   Payload snapshot_;  // Null once the parameters have moved.
 };

@@ -95,6 +95,7 @@ void Server::take(NodeId from, const protocol::Configure& configure) {
   }
   merger_ = std::move(*merger);
   configure_ = configure;
+  row_log_ = RowLog(table_parts(configure.parts), options_.process_id, pool_);
   if (initialised_) out_.send(kCoordinator, protocol::Initialised{});
 }
 
@@ -169,10 +170,13 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   if (push != push_of(*worker->released)) return;
   const std::optional<PushId> earlier = std::exchange(worker->last_come, push);
   if (worker->is_decided(push)) return;  // It was cancelled while it was in flight.
-  const auto decoded = decode_push(message.compression, encoded, configure_.parts, pool_);
+  const SplitPayload sections = split_payload(encoded, message.row_bytes);
+  auto rows = message.samples > 0 ? decode_rows(row_log_.parts(), sections.rows) : RowSection{};
+  if (!rows) return out_.send(from, protocol::PushRefused{push, to_string(rows.error())});
+  const auto decoded = decode_push(message.compression, sections.dense, configure_.parts, pool_);
   if (!decoded) return out_.send(from, protocol::PushRefused{push, to_string(decoded.error())});
   const Payload& payload = *decoded;
-  if (report_if_corrupt(push, payload, message.norm)) {
+  if (report_if_corrupt(push, payload, *rows, message.norm)) {
     worker->last_come = earlier;  // The server checks a repetition again.
     return;
   }
@@ -181,17 +185,21 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
   worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
                           message.norm, worker->version, message.reduction,
-                          arrival_of(encoded, arrival)});
+                          arrival_of(encoded, arrival), std::move(*rows)});
   ++held_count_;
   unreported_.push_back(push);
   follow();
 }
 
 // Returns true if the values are corrupt.
-bool Server::report_if_corrupt(const PushId& push, const Payload& payload, double stated_norm) {
+bool Server::report_if_corrupt(const PushId& push, const Payload& payload, const RowSection& rows,
+                               double stated_norm) {
   std::span<const ShardPart> parts = configure_.parts;
   if (configure_.coding.needs_decoding()) parts = {};  // A code word has another layout.
-  const Status intact = check_values(floats(payload), parts, stated_norm);
+  Status intact = check_values(floats(payload), parts, stated_norm);
+  for (const Rows& table : rows.tables) {
+    if (intact) intact = check_values(table.values, {}, stated_norm);
+  }
   if (!intact) out_.send(kCoordinator, protocol::PushCorrupt{push, intact.error().what});
   return !intact;
 }
@@ -242,7 +250,7 @@ void Server::take(NodeId from, const protocol::PushQuery& query) {
 
 void Server::take(NodeId from, const protocol::Extension& extension, const Payload& payload) {
   if (from != worker_node(extension.push.worker) || !initialised_) return;
-  if (report_if_corrupt(extension.push, payload, extension.norm)) return;
+  if (report_if_corrupt(extension.push, payload, {}, extension.norm)) return;
   if (const Status taken = merger_->take(view(), extension, payload); !taken) {
     out_.log(Level::Warning, cat(to_string(from), ": ", to_string(taken.error())));
   }
@@ -374,12 +382,13 @@ Result<std::vector<const HeldPush*>> Server::pushes_of(const protocol::Update& u
 // Returns false if the server has failed.
 bool Server::apply(const protocol::Update& update, bool is_sent) {
   ++version_;
-  const Status applied = pushes_of(update).and_then(
+  auto moved_rows = pushes_of(update).and_then(
       [&](const auto& pushes) { return shard_.apply(update, pushes, *merger_, is_sent); });
-  if (!applied) {
-    fail(ExitCode::Bug, to_string(applied.error()));
+  if (!moved_rows) {
+    fail(ExitCode::Bug, to_string(moved_rows.error()));
     return false;
   }
+  row_log_.add(version_, std::move(*moved_rows));
   for (const PushId& push : update.pushes) forget(push);
   return true;
 }
@@ -388,7 +397,10 @@ void Server::serve(const protocol::Recipient& recipient) {
   if (recipient.node == kCoordinator) return give_state(kCoordinator, recipient.step);
   *served_flag(recipient.node) = true;
   protocol::Parameters head{recipient.incarnation, recipient.step, version_, merger_->ranks()};
-  Payload payload = pulls_.encode(recipient, head);
+  if (recipient.node.role != Role::Worker)
+    return out_.send(recipient.node, std::move(head), shard_.whole());
+  const Payload dense = pulls_.encode(recipient, head);
+  Payload payload = row_log_.encode(recipient.node, head, shard_.parameters(), dense);
   out_.send(recipient.node, std::move(head), std::move(payload));
 }
 
@@ -420,12 +432,13 @@ void Server::give_state(NodeId to, std::uint64_t number) {
 void Server::take(NodeId from, const protocol::Pull& pull) {
   const bool* const is_served = served_flag(from);
   const bool lacks_view = pulls_.forget_undecodable(from, pull.undecodable_view);
-  if (is_served == nullptr || (*is_served && !lacks_view)) return;
+  if (is_served == nullptr || (*is_served && !lacks_view && !pull.tables)) return;
   const std::optional<protocol::Recipient> recipient =
       from.role == Role::Worker ? workers_[{from.index}].released : readers_.at(from).recipient;
   if (!recipient || recipient->incarnation != pull.incarnation || recipient->step != pull.step)
     return;
   pulls_.forget(from);
+  if (pull.tables) row_log_.rewind(from, *pull.tables);
   serve(*recipient);
 }
 

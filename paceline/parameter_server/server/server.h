@@ -15,6 +15,7 @@
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/parameter_server/quantization/pull_encoder.h"
 #include "paceline/parameter_server/server/parameter_shard.h"
+#include "paceline/parameter_server/tables/row_log.h"
 
 // With one server, all gradients and parameters would cross one link. So the model may be cut into
 // shards, each with its own server. The shards must still make the same updates in the same order.
@@ -45,8 +46,9 @@ struct ServerOptions {
 //   (5) after a Lead, the server ignores every coordinator of an earlier term;
 //   (6) the server holds no push with corrupt values (push/integrity.h). Such a push is never
 //       complete, so no shard applies it.
-// Memory (invariant 9): the shard, the optimizer's state, one snapshot, the held pushes and the
-// views of quantized pulls. While a checkpoint is in flight, the shard and the state exist twice.
+// Memory (invariant 9): the shard, the optimizer's state, one snapshot, the held pushes, the
+// views of quantized pulls and the log of changed rows. While a checkpoint is in flight, the shard
+// and the state exist twice.
 class Server {
  public:
   // `pool` and options.codes outlive the server.
@@ -88,7 +90,8 @@ class Server {
   std::vector<HeldPush*> held_in_order();
   Result<std::vector<const HeldPush*>> pushes_of(const protocol::Update& update);
   void forget(const PushId& push);
-  bool report_if_corrupt(const PushId& push, const Payload& payload, double stated_norm);
+  bool report_if_corrupt(const PushId& push, const Payload& payload, const RowSection& rows,
+                         double stated_norm);
   void measure(const protocol::Decide& decide);
   bool carry_out(const protocol::Decide& decide);
   bool recode(const protocol::Coding& coding);
@@ -126,6 +129,7 @@ class Server {
   protocol::Configure configure_;
   std::unique_ptr<PushMerger> merger_;
   PullEncoder pulls_{{options_.index, options_.process_id, configure_, shard_, pool_}};
+  RowLog row_log_;
   Version version_ = 0;
   std::uint64_t decided_ = 0;
   std::uint64_t told_ = 0;                // Decisions that the coordinator knows to be done.

@@ -10,38 +10,48 @@ constexpr std::size_t kMaxMarkers = 16;  // Maximum number of versions that serv
 
 }  // namespace
 
-CachedModel::CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size,
-                         std::string inputs, std::vector<protocol::Fact> facts)
-    : tensors_(std::move(tensors)),
+CachedModel::CachedModel(TableCache& tables, std::vector<Tensor> tensors,
+                         std::uint64_t dataset_size, std::string inputs,
+                         std::vector<protocol::Fact> facts)
+    : tables_(tables),
+      tensors_(std::move(tensors)),
       dataset_size_(dataset_size),
       inputs_(std::move(inputs)),
       facts_(std::move(facts)) {}
 
 void CachedModel::note(const Received& received) {
-  const bool is_shard = std::holds_alternative<protocol::Parameters>(received.message);
-  if (!is_shard && received.from != kCoordinator) return;
+  if (received.from != kCoordinator) return;
   if (const auto* welcome = std::get_if<protocol::Welcome>(&received.message)) {
     if (welcome->incarnation == welcome_.incarnation) return;
     welcome_ = *welcome;
-    std::ranges::sort(welcome_.shards, {}, &protocol::Shard::server);
-    parts_.assign(welcome_.shards.size(), {});
+    last_step_.reset();
     markers_.clear();
   } else if (const auto* marker = std::get_if<protocol::CommitMarker>(&received.message)) {
     markers_[marker->version] = *marker;
     if (markers_.size() > kMaxMarkers) markers_.erase(markers_.begin());
-  } else if (const auto* parameters = std::get_if<protocol::Parameters>(&received.message)) {
-    const bool is_ours = received.from.role == Role::Server && received.from.index < parts_.size();
-    if (!is_ours || parameters->incarnation != welcome_.incarnation) return;
-    parts_[received.from.index] = {parameters->version, received.payload};
-  } else {
-    return;
+    cache_if_marked();
   }
-  if (parts_.empty()) return;
-  const Version version = parts_.front().version;
-  const auto marker = markers_.find(version);
-  const bool is_whole = std::ranges::all_of(
-      parts_, [&](const Part& part) { return part.parameters && part.version == version; });
-  if (is_whole && marker != markers_.end()) cached_ = {welcome_, marker->second, parts_};
+}
+
+void CachedModel::note(const Compute& step) {
+  if (!step.tables.empty()) cached_.reset();
+  last_step_.reset();
+  const Version version = step.heads.front().version;
+  const auto fits = [&](const protocol::Parameters& head) {
+    return head.incarnation == welcome_.incarnation && head.version == version;
+  };
+  if (step.heads.size() != welcome_.shards.size() || !std::ranges::all_of(step.heads, fits)) return;
+  last_step_ = {version, step.exact_parameters.empty() ? step.parameters : step.exact_parameters};
+  cache_if_marked();
+}
+
+void CachedModel::cache_if_marked() {
+  if (!last_step_ || !markers_.contains(last_step_->version)) return;
+  cached_ = {welcome_, markers_.at(last_step_->version), last_step_->dense};
+}
+
+Payload CachedModel::shard(std::size_t server) const {
+  return tables_.whole_shard(static_cast<std::uint32_t>(server), cached_->dense[server]);
 }
 
 std::optional<protocol::CommitMarker> CachedModel::marker() const {
@@ -52,9 +62,10 @@ Payload CachedModel::piece(const protocol::FetchWeights& wanted) const {
   constexpr std::uint64_t kPieceBytes = 1U << 20U;
   if (!cached_ || cached_->marker.version != wanted.version) return nullptr;
   std::uint64_t offset = wanted.offset;
-  for (const Part& part : cached_->parts) {
-    const std::uint64_t size = size_of(part.parameters);
-    if (offset < size) return slice(part.parameters, offset, std::min(kPieceBytes, size - offset));
+  for (std::size_t s = 0; s < cached_->dense.size(); ++s) {
+    const Payload values = shard(s);
+    const std::uint64_t size = size_of(values);
+    if (offset < size) return slice(values, offset, std::min(kPieceBytes, size - offset));
     offset -= size;
   }
   return nullptr;
@@ -75,11 +86,9 @@ std::optional<Checkpoint> CachedModel::checkpoint() const {
                         .policy_state = progress.policy,
                         .facts = facts_,
                         .optimizer_lag = progress.samples};
-  for (std::size_t s = 0; s < cached_->parts.size(); ++s) {
-    const protocol::Shard& shard = cached_->welcome.shards[s];
-    const Payload& parameters = cached_->parts[s].parameters;
-    if (size_of(parameters) != shard.count * sizeof(float)) return std::nullopt;
-    checkpoint.shards.push_back({shard.count, parameters});
+  for (std::size_t s = 0; s < cached_->dense.size(); ++s) {
+    const Payload values = shard(s);
+    checkpoint.shards.push_back({floats(values).size(), values});
   }
   if (!check_finite(checkpoint)) return std::nullopt;
   return checkpoint;

@@ -9,21 +9,28 @@
 #include "paceline/base/tensor.h"
 #include "paceline/core/checkpoint.h"
 #include "paceline/core/io.h"
+#include "paceline/parameter_server/tables/table_cache.h"
 
 namespace paceline::core::ps {
 
-// A worker caches the newest model that it has received whole, with the run's progress at
-// that version. So each host has a copy of the model at no cost to the network. The copy lacks the
-// state of the servers' optimizer.
+// A worker caches the weights of its last step, with the run's progress at that version. So each
+// host has a copy of the model at no cost to the network. The copy lacks the state of the servers'
+// optimizer.
 //
-// It needs memory for one model, and for a second while the next one arrives.
+// After a lost message, a step's shards may have different versions, or their progress is unknown.
+// The cache then keeps the earlier model. But tables change in place, so a model with tables has no
+// cache until its next step.
+//
+// It needs memory for the dense values of one model, and of a second while the next one arrives.
 class CachedModel {
  public:
-  // The arguments are those of the worker's TrainerInfo. `facts` are as in a Checkpoint.
-  CachedModel(std::vector<Tensor> tensors, std::uint64_t dataset_size, std::string inputs,
-              std::vector<protocol::Fact> facts = {});
+  // `tables` outlives the cache. The next arguments are those of the worker's TrainerInfo. `facts`
+  // are as in a Checkpoint.
+  CachedModel(TableCache& tables, std::vector<Tensor> tensors, std::uint64_t dataset_size,
+              std::string inputs, std::vector<protocol::Fact> facts = {});
 
   void note(const Received& received);  // Call it with each message that the worker gets.
+  void note(const Compute& step);       // Call it with each step that begins.
   // These two return null before the first whole model.
   std::optional<protocol::CommitMarker> marker() const;
   std::optional<Checkpoint> checkpoint() const;
@@ -31,22 +38,26 @@ class CachedModel {
   Payload piece(const protocol::FetchWeights& wanted) const;
 
  private:
-  struct Part {
+  struct Weights {
     Version version = 0;
-    Payload parameters;
+    std::vector<Payload> dense;  // [shards]
   };
   struct Whole {
     protocol::Welcome welcome;  // Of the incarnation in which the model came.
     protocol::CommitMarker marker;
-    std::vector<Part> parts;
+    std::vector<Payload> dense;
   };
 
+  void cache_if_marked();
+  Payload shard(std::size_t server) const;
+
+  TableCache& tables_;
   const std::vector<Tensor> tensors_;
   const std::uint64_t dataset_size_;
   const std::string inputs_;
   const std::vector<protocol::Fact> facts_;
   protocol::Welcome welcome_;
-  std::vector<Part> parts_;  // The last part from each server.
+  std::optional<Weights> last_step_;
   std::map<Version, protocol::CommitMarker> markers_;
   std::optional<Whole> cached_;
 };

@@ -10,34 +10,35 @@ using ::testing::ElementsAre;
 
 class CachedModelTest : public ::testing::Test {
  protected:
-  void say(NodeId node, protocol::Message message, Payload payload = nullptr) {
-    cached_.note({node, std::move(message), std::move(payload)});
-  }
   void welcome(Incarnation incarnation) {
-    say(kCoordinator,
+    cached_.note(Received{
+        kCoordinator,
         protocol::Welcome{
-            .incarnation = incarnation, .shards = {{1, "b", 2, 1}, {0, "a", 0, 2}}, .seed = 7});
+            .incarnation = incarnation, .shards = {{0, "a", 0, 2}, {1, "b", 2, 1}}, .seed = 7}});
   }
   void marker(Version version) {
-    say(kCoordinator, protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}});
+    cached_.note(Received{kCoordinator,
+                          protocol::CommitMarker{version, {10 * version, 0, {{0, 10 * version}}}}});
   }
-  void parameters(std::uint32_t server, Version version, const std::vector<float>& values) {
-    say(server_node(server), protocol::Parameters{.incarnation = 1, .version = version},
-        payload_of(values));
+  // A step begins with the weights 1, 2 and `last`. Its two shards have these versions.
+  void step(Version first, Version second, float last) {
+    cached_.note(Compute{
+        .parameters = {payload_of({1, 2}), payload_of({last})},
+        .heads = {{.incarnation = 1, .version = first}, {.incarnation = 1, .version = second}}});
   }
 
-  CachedModel cached_{{{"w", {3}}}, 100, "as they are"};
+  Outbox out_;
+  TableCache tables_{out_, {}};
+  CachedModel cached_{tables_, {{"w", {3}}}, 100, "as they are"};
 };
 
 TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {
   welcome(1);
-  EXPECT_FALSE(cached_.checkpoint());
+  step(5, 5, 3);
+  EXPECT_FALSE(cached_.checkpoint()) << "its progress is unknown";
   marker(5);
-  parameters(0, 5, {1, 2});
-  EXPECT_FALSE(cached_.checkpoint()) << "a part is missing";
-  parameters(1, 5, {3});
   marker(6);
-  parameters(1, 6, {30});
+  step(6, 7, 30);
   const auto checkpoint = cached_.checkpoint();
   ASSERT_TRUE(checkpoint);
   EXPECT_EQ(checkpoint->version, 5U);
@@ -46,23 +47,21 @@ TEST_F(CachedModelTest, IsTheNewestOneThatIsWhole) {
   ASSERT_EQ(checkpoint->shards.size(), 2U);
   EXPECT_THAT(checkpoint->shards[0].parameters(), ElementsAre(1, 2));
   EXPECT_THAT(checkpoint->shards[1].parameters(), ElementsAre(3));
-  parameters(0, 6, {10, 20});
+  step(6, 6, 30);
   EXPECT_EQ(cached_.checkpoint()->version, 6U);
 }
 
 TEST_F(CachedModelTest, IgnoresAnotherIncarnation) {
   welcome(2);
   marker(5);
-  parameters(0, 5, {1, 2});
-  parameters(1, 5, {3});
+  step(5, 5, 3);
   EXPECT_FALSE(cached_.checkpoint());
 }
 
 TEST_F(CachedModelTest, TakesWhatTheOptimizersHadFromAnEarlierCheckpoint) {
   welcome(1);
   marker(5);
-  parameters(0, 5, {1, 2});
-  parameters(1, 5, {3});
+  step(5, 5, 3);
   Checkpoint checkpoint = cached_.checkpoint().value();
   Checkpoint earlier{.shards = {{3, payload_of({9, 9, 9, 4, 5, 6})}},
                      .tensors = {{"w", {3}}},

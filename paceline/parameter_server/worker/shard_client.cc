@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "paceline/parameter_server/shards.h"
+
 namespace paceline::core::ps {
 
 void ServerLinks::connect(std::span<const protocol::Shard> shards, Outbox& out) {
@@ -32,11 +34,13 @@ void ServerLinks::forgive(Time now) {
   for (Link& link : links_) link.since = now;
 }
 
-Status check_shards(std::span<const protocol::Shard> shards, std::uint64_t floats) {
+Status check_shards(std::span<const protocol::Shard> shards, std::span<const Tensor> tensors) {
+  const std::uint64_t floats = float_count(tensors);
   std::size_t fitting = 0;
   std::uint64_t end = 0;
   for (const protocol::Shard& shard : shards) {
     if (shard.server != fitting || shard.begin != end || shard.count > floats - end) break;
+    if (row_start(tensors, shard.begin) != shard.begin) break;
     end += shard.count;
     ++fitting;
   }
@@ -45,21 +49,23 @@ Status check_shards(std::span<const protocol::Shard> shards, std::uint64_t float
 }
 
 ShardClient::ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
-                         std::span<const protocol::Shard> shards)
+                         std::span<const protocol::Shard> shards, std::span<const Tensor> tensors)
     : out_(out), links_(links), incarnation_(incarnation) {
   shards_.reserve(shards.size());
-  for (const protocol::Shard& shard : shards) shards_.push_back({shard.count});
+  for (const protocol::Shard& shard : shards)
+    shards_.push_back({shard.count, dense_count_in(tensors, shard.begin, shard.count)});
 }
 
 // ---- first parameters ----
 
-void ShardClient::initialise(BufferPool& pool, std::size_t vectors,
-                             const std::vector<float>& scalars) {
+// These buffers are needed once, so no pool should keep their memory.
+void ShardClient::initialise(std::size_t vectors, const std::vector<float>& scalars) {
   const auto is_sending = [](const Shard& shard) { return shard.initial != nullptr; };
   if (std::ranges::any_of(shards_, is_sending)) return;
   if (std::ranges::all_of(shards_, &Shard::is_initialised)) return;
   scalars_ = scalars;
   MakeInitial initial;
+  HeapPool pool;
   for (Shard& shard : shards_) {
     shard.initial =
         initial.parameters.emplace_back(pool.take((1 + vectors) * shard.count * sizeof(float)));
@@ -88,7 +94,8 @@ bool ShardClient::is_prepared() const {
 bool ShardClient::take(std::uint32_t server, const protocol::Parameters& head,
                        const Payload& payload) {
   Shard& shard = shards_[server];
-  if (shard.parameters || !payload || size_of(payload) != shard.count * sizeof(float)) return false;
+  if (shard.parameters || !payload || size_of(payload) != shard.dense_count * sizeof(float))
+    return false;
   shard.parameters = payload;
   shard.head = head;
   forget_push();
@@ -117,7 +124,9 @@ void ShardClient::forget_parameters() {
 void ShardClient::push(protocol::Push head, std::vector<PushPart> parts) {
   push_ = std::move(head);
   parts.resize(shards_.size());
+  plain_bytes_ = 0;
   for (std::uint32_t s = 0; s < shards_.size(); ++s) {
+    plain_bytes_ += shards_[s].dense_count * sizeof(float) + parts[s].row_bytes;
     shards_[s].part = std::move(parts[s]);
     send_push(s);
   }
@@ -129,6 +138,7 @@ void ShardClient::send_push(std::uint32_t server) {
   protocol::Push head = push_;
   head.mixing = part.mixing;
   head.compression = part.compression;
+  head.row_bytes = part.row_bytes;
   pushed_bytes_ += size_of(part.payload);
   out_.send(server_node(server), std::move(head), part.payload);
 }
@@ -191,6 +201,7 @@ void ShardClient::send_lost(std::uint32_t server, std::optional<Step> awaited) {
 
 void ShardClient::report_traffic(protocol::Progress& progress) {
   progress.pushed_bytes = std::exchange(pushed_bytes_, 0);
+  if (progress.pushed_bytes > 0) progress.plain_bytes += plain_bytes_;
   for (const Shard& shard : shards_)
     progress.ranks.insert(progress.ranks.end(), shard.head.ranks.begin(), shard.head.ranks.end());
 }

@@ -38,8 +38,8 @@ class ServerLinks {
   std::uint64_t pings_ = 0;
 };
 
-// Fails unless the shards tile a model with this number of floats.
-Status check_shards(std::span<const protocol::Shard> shards, std::uint64_t floats);
+// Fails unless the shards tile this model, and end between the rows of its tables.
+Status check_shards(std::span<const protocol::Shard> shards, std::span<const Tensor> tensors);
 
 // The traffic of one incarnation with the servers: first parameters and pushes go up, and
 // parameters come down. Any message may be lost.
@@ -51,20 +51,21 @@ Status check_shards(std::span<const protocol::Shard> shards, std::uint64_t float
 class ShardClient {
  public:
   ShardClient(Outbox& out, ServerLinks& links, Incarnation incarnation,
-              std::span<const protocol::Shard> shards);
+              std::span<const protocol::Shard> shards, std::span<const Tensor> tensors);
   bool has(NodeId node) const { return node.role == Role::Server && node.index < shards_.size(); }
 
   // ---- first parameters
   // Has the trainer make them, and sends them. vectors, scalars: of the optimizer's first state.
-  void initialise(BufferPool& pool, std::size_t vectors, const std::vector<float>& scalars);
+  void initialise(std::size_t vectors, const std::vector<float>& scalars);
   void initialised(std::uint32_t server);
   void link_lost(std::uint32_t server) { shards_[server].is_initialised = false; }
   bool is_prepared() const;
 
-  // ---- parameters
+  // ---- dense parameters
   // False: they are a repetition, or have the wrong size.
   bool take(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
   bool has_parameters() const;
+  bool has_parameters(std::uint32_t server) const { return !!shards_[server].parameters; }
   void move_parameters_to(Compute& compute);
   void forget_parameters();
 
@@ -90,7 +91,8 @@ class ShardClient {
 
  private:
   struct Shard {
-    std::uint64_t count = 0;      // floats
+    std::uint64_t count = 0;  // floats
+    std::uint64_t dense_count = 0;
     Payload initial{};            // null: none are unacknowledged
     bool is_initialised = false;  // The server has said so, over its present link.
     Payload parameters{};         // null: they are missing
@@ -108,6 +110,7 @@ class ShardClient {
   std::vector<float> scalars_;  // Sent with the first parameters.
   protocol::Push push_;
   std::uint64_t pushed_bytes_ = 0;
+  std::uint64_t plain_bytes_ = 0;  // Size of the last push in plain float32.
 };
 
 }  // namespace paceline::core::ps

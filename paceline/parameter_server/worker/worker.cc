@@ -19,7 +19,8 @@ Worker::Worker(WorkerOptions options, BufferPool& pool)
       slot_(options.step_floor, BatchSplit::of(options.trainer.start)),
       options_(std::move(options)),
       pool_(pool),
-      cached_(options_.trainer.tensors, options_.trainer.dataset_size, options_.trainer.inputs,
+      cached_(tables_, options_.trainer.tensors, options_.trainer.dataset_size,
+              options_.trainer.inputs,
               facts_of(options_.trainer.profile, options_.trainer.untrained)) {}
 
 Outputs Worker::step(Time now, const Input& input, Outputs outputs) {
@@ -55,7 +56,7 @@ void Worker::on(const Received& received) {
     }
   };
   std::visit(route, received.message);
-  if (options_.caches_model) cached_.note(decoded(received));
+  if (options_.caches_model) cached_.note(received);
 }
 
 // ---- into the run ----
@@ -143,13 +144,13 @@ void Worker::from_coordinator(const protocol::Welcome& welcome) {
   script_.take(welcome);
   // The worker obeys even if it is ready, because the worker that was asked before may have died.
   if (welcome.initialise) {
-    stay_->shards.initialise(pool_, options_.state_vectors, options_.state_scalars);
+    stay_->shards.initialise(options_.state_vectors, options_.state_scalars);
   }
   say_ready_if_prepared();
 }
 
 Status Worker::begin_stay(const protocol::Welcome& welcome) {
-  if (auto ok = check_shards(welcome.shards, options_.trainer.parameter_count()); !ok) return ok;
+  if (auto ok = check_shards(welcome.shards, options_.trainer.tensors); !ok) return ok;
   EncoderOptions encoding{.worker = options_.id,
                           .seed = welcome.seed,
                           .shards = welcome.shards,
@@ -164,10 +165,12 @@ Status Worker::begin_stay(const protocol::Welcome& welcome) {
   collector_.abandon();
   links_.connect(welcome.shards, out_);
   script_.use_servers(welcome.shards);
-  stay_.emplace(Stay{welcome.incarnation, std::move(encoding), std::move(*encoder),
-                     StepRunner(welcome.incarnation),
-                     ShardClient(out_, links_, welcome.incarnation, welcome.shards),
-                     PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
+  tables_.use_servers(welcome.shards);
+  stay_.emplace(
+      Stay{welcome.incarnation, std::move(encoding), std::move(*encoder),
+           StepRunner(welcome.incarnation),
+           ShardClient(out_, links_, welcome.incarnation, welcome.shards, options_.trainer.tensors),
+           PullDecoder(out_, pool_, options_.trainer.tensors, welcome.shards)});
   return {};
 }
 
@@ -207,22 +210,14 @@ void Worker::from_coordinator(const protocol::Lease& lease) {
 void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
                          const Payload& payload) {
   if (!is_current(head.incarnation)) return;
-  const Payload weights = stay_->pulls.decode(server, head, payload);
+  const auto [rows, dense] = split_payload(payload, head.rows.bytes);
+  const Payload weights = stay_->pulls.decode(server, head, dense);
+  // A repetition may have a later version than the dense values that wait for the step.
+  if (stay_->shards.has_parameters(server) || !tables_.take(server, head, rows)) return;
   if (head.step != stay_->steps.next_step() || !stay_->shards.take(server, head, weights)) return;
   backoff_.reset(out_.now());
   compute_next();
   leave_if_drained();
-}
-
-// Returns the message that the worker has just taken. Quantized parameters are float32 in the
-// result, or null if the worker could not decode them.
-Received Worker::decoded(Received received) const {
-  const auto* head = std::get_if<protocol::Parameters>(&received.message);
-  if (head == nullptr || head->format.view == 0) return received;
-  const Payload encoded = std::exchange(received.payload, nullptr);
-  if (stay_ && stay_->shards.has(received.from))
-    received.payload = stay_->pulls.best_weights(received.from.index, head->format, encoded);
-  return received;
 }
 
 // The compute thread first answers the servers, and then begins the next step.
@@ -242,6 +237,8 @@ void Worker::compute_next() {
   compute->share = stay_->encoder->share();
   stay_->shards.move_parameters_to(*compute);
   compute->exact_parameters = stay_->pulls.take_exact();
+  compute->tables = tables_.advance();
+  if (options_.caches_model) cached_.note(*compute);
   slot_.begin_batch(*compute, out_.now());
   out_.emit(std::move(*compute));
 }

@@ -10,6 +10,7 @@
 #include "paceline/base/bytes.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/parameter_server/quantization/pull_decoder.h"
+#include "paceline/parameter_server/tables/table_cache.h"
 #include "paceline/parameter_server/worker/cached_model.h"
 #include "paceline/parameter_server/worker/checkpoint_collector.h"
 #include "paceline/parameter_server/worker/compute_slot.h"
@@ -127,7 +128,6 @@ class Worker {
     return stay_ && stay_->incarnation == incarnation;
   }
 
-  Received decoded(Received received) const;
   void compute_next();
   Status follow_code();
   void finish_batch();
@@ -152,6 +152,7 @@ class Worker {
   std::optional<Leaving> leaving_;  // It leaves when it has pushed what it has begun.
   WorkerOptions options_;
   BufferPool& pool_;
+  TableCache tables_{out_, options_.trainer.tensors};
   CachedModel cached_;
   CheckpointCollector collector_{out_, links_};
   ScriptStateClient script_{out_, links_, pool_, options_.trainer.parameter_count()};

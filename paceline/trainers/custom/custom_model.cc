@@ -1,11 +1,13 @@
 #include "paceline/trainers/custom/custom_model.h"
 
 #include <algorithm>
+#include <deque>
 #include <iostream>
 #include <set>
 #include <stdexcept>
 #include <utility>
 
+#include "paceline/base/copy.h"
 #include "paceline/base/text.h"
 #include "paceline/store/checkpoint.h"
 
@@ -26,7 +28,8 @@ Result<Value> call_user(const std::function<Value(Argument)>& function, const Gi
 std::vector<Tensor> tensors_of(const Model& model) {
   if (model.tensors.empty()) return {{.name = "parameters", .shape = {model.parameters.size()}}};
   std::vector<Tensor> tensors;
-  for (const TensorInfo& tensor : model.tensors) tensors.push_back({tensor.name, tensor.shape});
+  for (const auto& [name, shape, is_table] : model.tensors)
+    tensors.push_back({name, shape, is_table ? TensorKind::Table : TensorKind::Trained});
   return tensors;
 }
 
@@ -49,13 +52,35 @@ Status check_model(const Model& model, const RunInfo& run) {
   for (const TensorInfo& tensor : model.tensors) {
     if (!names.insert(tensor.name).second)
       return wrong(cat("two tensors are called '", tensor.name, "'"), "rename one");
+    const bool has_rows = !tensor.shape.empty() && std::ranges::min(tensor.shape) > 0;
+    if (tensor.is_table && !(has_rows && tensor.shape.front() <= kMaxTableRows)) {
+      return wrong(cat("the table '", tensor.name, "' has no rows, or more than ", kMaxTableRows),
+                   "give it the shape {rows, columns}");
+    }
   }
+  if (!std::ranges::is_sorted(model.tensors, {}, &TensorInfo::is_table))
+    return wrong("Model::tensors has a dense tensor behind a table", "put the tables last");
   return {};
 }
 
+class TableWriter final : public TableGradient {
+ public:
+  TableWriter(const std::string& name, core::RowGradient& rows) : name_(name), rows_(rows) {}
+
+  void add(std::uint64_t row, std::span<const float> values) override {
+    if (const Status added = rows_.add(row, values); !added)
+      throw std::invalid_argument(cat("gradient of '", name_, "': ", added.error().what));
+  }
+
+ private:
+  const std::string& name_;
+  core::RowGradient& rows_;
+};
+
 class CustomModel final : public core::GradientSource, public core::Evaluation {
  public:
-  explicit CustomModel(Model model) : model_(std::move(model)) {}
+  explicit CustomModel(Model model)
+      : model_(std::move(model)), dense_count_(dense_count(tensors_of(model_))) {}
 
   std::uint64_t parameter_count() const override { return model_.parameters.size(); }
   std::vector<Tensor> tensors() const override { return tensors_of(model_); }
@@ -63,13 +88,31 @@ class CustomModel final : public core::GradientSource, public core::Evaluation {
     std::ranges::copy(model_.parameters, parameters.begin());
   }
 
+  void update_tables(std::span<const core::Table> tables) override {
+    std::span<float> rest = std::span(model_.parameters).subspan(dense_count_);
+    for (const core::Table& table : tables) {
+      if (table.changed) {
+        for (const std::uint32_t row : *table.changed)
+          copy_to(table.row(row), rest.subspan(row * table.columns).begin());
+      } else {
+        auto next = rest.begin();
+        for (const Payload& piece : table.pieces) next = copy_to(floats(piece), next);
+      }
+      rest = rest.subspan(table.rows * table.columns);
+    }
+  }
+
   Result<core::GradientResult> gradient(const core::GradientTask& task) override {
-    parameters_.clear();
-    for (const auto shard : task.parameters)
-      parameters_.insert(parameters_.end(), shard.begin(), shard.end());
-    gradient_.assign(parameters_.size(), 0);
-    const auto loss =
-        call_user(model_.gradient, Batch{parameters_, task.samples, gradient_, task.seed});
+    auto next = model_.parameters.begin();
+    for (const auto shard : task.parameters) next = copy_to(shard, next);
+    gradient_.assign(dense_count_, 0);
+    const auto infos = std::span(model_.tensors).last(task.tables.size());
+    std::deque<TableWriter> writers;
+    std::vector<TableGradient*> tables;
+    for (std::size_t t = 0; t < infos.size(); ++t)
+      tables.push_back(&writers.emplace_back(infos[t].name, task.table_gradients[t]));
+    const auto loss = call_user(
+        model_.gradient, Batch{model_.parameters, task.samples, gradient_, task.seed, tables});
     if (!loss) return fail(loss.error());
     task.write_gradient(gradient_);
     return core::GradientResult{.loss = static_cast<float>(*loss)};
@@ -83,8 +126,8 @@ class CustomModel final : public core::GradientSource, public core::Evaluation {
   }
 
  private:
-  Model model_;
-  std::vector<float> parameters_;
+  Model model_;  // From the first step on, its parameters are the current ones.
+  std::size_t dense_count_;
   std::vector<float> gradient_;
 };
 

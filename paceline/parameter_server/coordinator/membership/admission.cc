@@ -93,7 +93,7 @@ std::optional<Admission::Admitted> Admission::admit(WorkerId worker, const proto
   const bool was_in = roster_.is_in(worker);
   const auto [status, incarnation] = roster_.admit(worker, join, out_.now());
   // The first script's partitions decide the code that the servers get.
-  if (incarnation != 0) strategy_.take(worker, *roster_.machines().of(worker), join.partitions);
+  if (incarnation != 0) strategy_.take(worker, *roster_.machines().of(worker), join);
   configure_all();
   if (status == Roster::JoinStatus::Replaced) {
     refuse(node, cat("another process took the slot of ", to_string(node)));

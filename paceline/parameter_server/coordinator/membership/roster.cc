@@ -31,6 +31,18 @@ tl::unexpected<Error> misfit(std::string why) {
               "do all processes read the same configuration and the same files?");
 }
 
+// `of_run` serves a worker without optimizers of its own.
+Status check_tables(const protocol::Join& join, const optim::OptimizerConfig& of_run) {
+  for (const Tensor& tensor : join.tensors) {
+    if (tensor.kind != TensorKind::Table) continue;
+    const bool has_own = tensor.group < join.optimizer_configs.size();
+    const Status ok = optim::check_for_table(
+        has_own ? from_protocol(join.optimizer_configs[tensor.group]) : of_run);
+    if (!ok) return ok;
+  }
+  return {};
+}
+
 }  // namespace
 
 Roster::Roster(const CoordinatorOptions& options, const Strategy& strategy)
@@ -158,6 +170,7 @@ Status Roster::fits(NodeId from, const protocol::Join& join) {
   for (const protocol::OptimizerConfig& optimizer : join.optimizer_configs) {
     if (auto ok = optim::check(from_protocol(optimizer)); !ok) return ok;
   }
+  if (auto ok = check_tables(join, options_.optimizer); !ok) return ok;
   const bool is_partitioned = !join.partitions.sizes.empty();
   if (has_model() && is_partitioned) add_data_facts(first_.profile, join.profile.facts);
   if (has_model()) return {};
@@ -181,13 +194,13 @@ Status Roster::fits(const std::vector<Tensor>& tensors) const {
 
 std::uint64_t Roster::max_shards(const protocol::Join& join) const {
   const bool keeps_tensors_whole = strategy_.code() && strategy_.code()->needs_whole_tensors();
-  return keeps_tensors_whole ? join.tensors.size() : join.parameter_count;
+  return keeps_tensors_whole ? join.tensors.size() : max_row_shards(join.tensors);
 }
 
 std::vector<std::uint64_t> Roster::cuts() const {
   return strategy_.code() && strategy_.code()->needs_whole_tensors()
              ? cut_between(first_.tensors, options_.servers)
-             : cut_anywhere(parameter_count_, options_.servers);
+             : cut_between_rows(first_.tensors, options_.servers);
 }
 
 std::vector<protocol::OptimizerConfig> Roster::optimizer_configs() const {

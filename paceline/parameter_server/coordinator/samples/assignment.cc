@@ -362,7 +362,7 @@ class SharedSuperstep : public Assignment {
   std::optional<Batch> superstep_;  // null: none is leased
 };
 
-// A superstep is one batch of a script, whose samples lie in the partitions of the data. Each group
+// A superstep is one batch, whose samples lie in the partitions of the data. Each group
 // pushes the mean gradient of its own samples. The update weights these means, as it does the parts
 // of a batch, and so needs no decoding (ADR 33).
 class GroupMeans final : public SharedSuperstep {
@@ -401,7 +401,7 @@ std::unique_ptr<Assignment> make_assignment(const CoordinatorOptions& options,
   const BatchSplit& split = roster.split();
   if (const GradientCode* const code = strategy.code()) {
     if (strategy.group()->coding().has_plain_pushes)
-      return std::make_unique<GroupMeans>(strategy, split.positions, ledger, superstep);
+      return std::make_unique<GroupMeans>(strategy, roster.superstep_size(), ledger, superstep);
     const std::uint64_t size =
         split.is_split() ? split.partition_size(code->partitions()) : options.batch_size;
     return std::make_unique<SharedSuperstep>(strategy, size, code->partitions(),
