@@ -411,7 +411,7 @@ class Answer(enum.Enum):
 class Hyperparameters:
     """How the servers update one parameter group."""
 
-    def __init__(self, *, name: str, momentum: float = 0.0, nesterov: bool = False, weight_decay: float = 0.0, beta1: float = 0.9, beta2: float = 0.999, eps: float = 1e-08, lr: float = 0.0, skipped: Sequence[int] = []) -> None: ...
+    def __init__(self, *, name: str, momentum: float = 0.0, nesterov: bool = False, weight_decay: float = 0.0, beta1: float = 0.9, beta2: float = 0.999, eps: float = 1e-08, lr_decay: float = 0.0, initial_accumulator_value: float = 0.0, lr: float = 0.0, skipped: Sequence[int] = []) -> None: ...
 
     @property
     def lr(self) -> float: ...
@@ -459,6 +459,13 @@ class PolicyWorker:
 
     def end_step(self, groups: Sequence[Hyperparameters], weight: float, max_norm: float, max_value: float, seconds: float) -> None:
         """An empty list of groups says that the gradient is not finite."""
+
+    def changed_rows(self, table: int) -> bytearray | None:
+        """Returns the row numbers as int32, or None for all rows."""
+
+    def read_rows(self, table: int, rows: Annotated[NDArray[numpy.int64], dict(order='C', device='cpu')], out: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> bool: ...
+
+    def add_rows(self, table: int, rows: Annotated[NDArray[numpy.int64], dict(order='C', device='cpu')], values: Annotated[NDArray[numpy.float32], dict(order='C', device='cpu')]) -> None: ...
 
     def report_timing(self, side_seconds: float, run_seconds: float) -> None: ...
 

@@ -505,13 +505,13 @@ void bind_lockstep(nb::module_& module) {
   type.def_static(
           "join",
           [](const std::string& description) {
-            return *joined([&] { return LockstepWorker::join(description); });
+            return *without_gil([&] { return LockstepWorker::join(description); });
           },
           "description"_a)
       .def(
           "begin_phase",
           [](LockstepWorker& self, const std::string& description) {
-            joined([&] { return self.begin_phase(description); });
+            without_gil([&] { return self.begin_phase(description); });
           },
           "description"_a);
   bind_loop(type);

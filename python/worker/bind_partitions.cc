@@ -27,7 +27,7 @@ void bind_client(nb::module_& module) {
                 string_of(machine), {.sizes = sizes, .names = names}, is_named};
             require_valid(protocol::validate(own.partitions));
             require_valid(protocol::validate(own));
-            return *joined([&] { return DataSetClient::start(from_agent, {rank}, own); });
+            return *without_gil([&] { return DataSetClient::start(from_agent, {rank}, own); });
           },
           "from_agent"_a, "rank"_a, "machine"_a, "names"_a, "sizes"_a, "is_named"_a)
       .def(

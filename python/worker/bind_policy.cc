@@ -22,15 +22,20 @@ void bind_hyperparameters(nb::module_& module) {
       .def(
           "__init__",
           [](Hyperparameters* self, const std::string& name, double momentum, bool nesterov,
-             double weight_decay, double beta1, double beta2, double eps, float lr,
+             double weight_decay, double beta1, double beta2, double eps, double lr_decay,
+             double initial_accumulator_value, float lr,
              const std::vector<std::uint32_t>& skipped) {
-            new (self) Hyperparameters{
-                lr, {name, momentum, nesterov, weight_decay, beta1, beta2, eps}, skipped};
+            new (self) Hyperparameters{lr,
+                                       {name, momentum, nesterov, weight_decay, beta1, beta2, eps,
+                                        lr_decay, initial_accumulator_value},
+                                       skipped};
           },
           nb::kw_only(), "name"_a, "momentum"_a = defaults.momentum,
           "nesterov"_a = defaults.nesterov, "weight_decay"_a = defaults.weight_decay,
           "beta1"_a = defaults.beta1, "beta2"_a = defaults.beta2, "eps"_a = defaults.eps,
-          "lr"_a = 0.0, "skipped"_a = std::vector<std::uint32_t>())
+          "lr_decay"_a = defaults.lr_decay,
+          "initial_accumulator_value"_a = defaults.initial_accumulator_value, "lr"_a = 0.0,
+          "skipped"_a = std::vector<std::uint32_t>())
       .def_ro("lr", &Hyperparameters::rate);
 }
 
@@ -100,6 +105,35 @@ void bind_batches(PolicyClass& type) {
           },
           "groups"_a, "weight"_a, "max_norm"_a, "max_value"_a, "seconds"_a, kNoGil,
           "An empty list of groups says that the gradient is not finite.");
+}
+
+// The script copies the rows of its tables, and pushes their gradients.
+void bind_tables(PolicyClass& type) {
+  using RowNumbers = HostArray<std::int64_t>;
+  type.def(
+          "changed_rows",
+          [](PolicyWorker& self, std::size_t table) -> std::optional<nb::bytearray> {
+            const auto rows = self.exchange().changed_rows(table);
+            if (!rows) return std::nullopt;
+            return nb::bytearray(rows->data(), std::span(*rows).size_bytes());
+          },
+          "table"_a, "Returns the row numbers as int32, or None for all rows.")
+      .def(
+          "read_rows",
+          [](PolicyWorker& self, std::size_t table, const RowNumbers& rows, const Floats& out) {
+            return *without_gil([&] {
+              return self.exchange().read_rows(table, {rows.data(), rows.size()}, floats_in(out));
+            });
+          },
+          "table"_a, "rows"_a, "out"_a)
+      .def(
+          "add_rows",
+          [](PolicyWorker& self, std::size_t table, const RowNumbers& rows, const Floats& values) {
+            (void)without_gil([&] {
+              return self.exchange().add_rows(table, {rows.data(), rows.size()}, floats_in(values));
+            });
+          },
+          "table"_a, "rows"_a, "values"_a);
 }
 
 // The script tells the run about itself, and they exchange their states.
@@ -182,7 +216,7 @@ void bind_policy(nb::module_& module) {
           "join",
           [](const std::string& description, const std::vector<Hyperparameters>& groups,
              const Floats& vectors) {
-            return *joined(
+            return *without_gil(
                 [&] { return PolicyWorker::join(description, groups, floats_in(vectors)); });
           },
           "description"_a, "groups"_a, "vectors"_a)
@@ -192,6 +226,7 @@ void bind_policy(nb::module_& module) {
           "ending", [](PolicyWorker& self) { return self.exchange().ending(); }, kNoGil)
       .def("leave", &PolicyWorker::leave, kNoGil);
   bind_batches(type);
+  bind_tables(type);
   bind_reports(type);
 }
 

@@ -87,12 +87,12 @@ struct NoMemory : std::bad_alloc {
   const char* text;
 };
 
-// Runs `join` without the GIL. Raises InvalidArgument if the run does not take the worker.
-template <typename Join>
-auto joined(const Join& join) {
+// Runs `call` without the GIL, and returns its Result. Raises InvalidArgument if that is an error.
+template <typename Call>
+auto without_gil(const Call& call) {
   auto result = [&] {
     const ReleasedGil released;
-    return join();
+    return call();
   }();
   if (!result) raise({.code = Code::InvalidArgument, .what = to_string(result.error())});
   return result;

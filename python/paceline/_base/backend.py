@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
 import torch
+from torch.optim import Optimizer
 
 from paceline._worker import AuditResult as AuditResult
 from paceline._worker import Certainty as Certainty
@@ -242,9 +243,9 @@ class Assignment:
     audit: Audit = Audit()
     # Only the parameter server sets the next two fields. Its servers apply the gradient, so the script's optimizer
     # must not. `on_gradient` gets the index of each tensor that the window's last backward pass completes. `push` gets
-    # the weight of the final gradient, and waits for the new parameters.
+    # each optimizer that steps, with the weight of its gradients. After the last one it waits for the new parameters.
     on_gradient: Callable[[int], None] | None = None
-    push: Callable[[float], None] | None = None
+    push: Callable[[Optimizer, float], None] | None = None
     partitions: Sequence[int] = ()  # If there are any, the worker trains only the samples of these partitions.
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
+from typing import Any
 
 import torch
 
@@ -121,11 +122,14 @@ class MainScript:
         calls = (schedule.steps for schedule in self._replica.schedules if not schedule.is_repeatable)
         return [self._replica.progress.epoch, *calls]
 
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self._replica.optimizers for group in optimizer.param_groups]
+
     def _rates(self) -> list[float]:
-        return [float(group["lr"]) for group in self._replica.optimizers[0].param_groups]
+        return [float(group["lr"]) for group in self._groups()]
 
     def _set_rates(self, rates: list[float]) -> None:
-        for group, rate in zip(self._replica.optimizers[0].param_groups, rates):
+        for group, rate in zip(self._groups(), rates):
             if isinstance(group["lr"], torch.Tensor):
                 group["lr"].fill_(rate)
             else:

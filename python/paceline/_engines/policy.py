@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Literal, cast
 
 import torch
+from torch.optim import Optimizer
 from torch.utils.dlpack import to_dlpack
 
 from paceline._base import advice, process, saving, transfers
@@ -28,7 +29,8 @@ from paceline._data.order import Order
 from paceline._engines.main_script import ENDED_EARLY, MainScript
 from paceline._engines.policy_state import PolicyState
 from paceline._engines.push import Push
-from paceline._engines.server_optimizer import GroupOptions, ServerOptimizer
+from paceline._engines.server_optimizer import WAY_OUT, GroupOptions, ServerOptimizer, unscaling
+from paceline._engines.tables import sent_whole, tables_of
 from paceline._engines.weight_guard import WeightGuard
 from paceline._state import state
 from paceline._state.replica import Replica
@@ -45,8 +47,8 @@ _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
 
 
 def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
-    """Copies the flat vector into the model. Only a chunk that spans two shards needs a second copy."""
-    tensors, starts = model.tensors(), [0, *itertools.accumulate(map(len, shards))]
+    """Copies the dense tensors into the model. Only a chunk that spans two shards needs a second copy."""
+    tensors, starts = model.tensors()[: model.dense_count], [0, *itertools.accumulate(map(len, shards))]
 
     def job() -> None:
         for chunk in chunks_of(tensors, model.offsets):
@@ -83,6 +85,15 @@ def _check_repeatable(replica: Replica) -> None:
         )
 
 
+def _check_no_tables(model: FlatModel) -> None:
+    """The coordinator has the same rule, but the script can name the table."""
+    if tables := model.names[model.dense_count :]:
+        raise InvalidArgument(
+            f"a gradient code cannot send the rows of the sparse table {tables[0]}",
+            "use --sync bsp or --sync elastic_bsp instead of --code, or use sparse=False",
+        )
+
+
 def _shuffling_text(order: object) -> str:
     """Returns the states from which the script shuffles. Without them, the run's seed decides the order."""
     states = order.shuffling_states() if isinstance(order, Order) else None
@@ -92,6 +103,26 @@ def _shuffling_text(order: object) -> str:
     state.pack(states, lambda _: file)
     text = base64.b64encode(zlib.compress(file.getvalue())).decode()
     return text if len(text) <= _MAX_SHUFFLING else ""
+
+
+@dataclasses.dataclass
+class _Update:
+    """The calls of the script's optimizers in the open window. The last one sends the push."""
+
+    stepped: list[Optimizer] = dataclasses.field(default_factory=list)
+    taken: list[Optimizer] = dataclasses.field(default_factory=list)  # Those that no GradScaler has told to skip.
+    weight: float = 0.0
+    has_later_backward: bool = False  # Whether a backward pass has followed one of the calls.
+
+    def add(self, optimizer: Optimizer) -> None:
+        """Raises InvalidArgument unless the servers can apply all calls as one update."""
+        if optimizer in self.stepped:
+            text = "a batch has one optimizer.step(), and this one has more"
+        elif self.has_later_backward:
+            text = "all optimizers step together, but this script makes a backward pass between their steps"
+        else:
+            return self.stepped.append(optimizer)
+        raise InvalidArgument(f"under {advice.SERVER_OPTION} {text}", WAY_OUT)
 
 
 class PolicyBackend:
@@ -113,6 +144,7 @@ class PolicyBackend:
         _check_wrappers(replica)
         if enrollment.is_decoded:
             _check_repeatable(replica)
+            _check_no_tables(replica.model)
         self._settings = settings
         self._enrollment = enrollment
         self._replica = replica
@@ -131,8 +163,8 @@ class PolicyBackend:
         self._has_position = False
         self._is_restored = False  # Whether the run has replaced some state, and the session does not know it yet.
         self._trained_epoch: int | None = None  # Epoch of this worker's last batch.
-        self._is_pushed = False  # Whether the servers have the gradient of the open window.
-        # Whether the script has ended a window without a step, and the run does not know that yet.
+        self._update = _Update()
+        # Whether the script has ended a window without a step of each optimizer, and the run does not know that yet.
         self._has_unreported_end = False
         self._is_over = False
         self._servers = ServerOptimizer(replica.model, replica.optimizers)
@@ -141,14 +173,21 @@ class PolicyBackend:
         self._worker = self._join(settings)
         process.at_exit(lambda _: self._worker.leave())  # Its thread must end even if `finish` is never called.
         report_difference = functools.partial(self.report, Effect.DIFFERENCE)
-        self._push = Push(self._worker, replica, report_difference, overlaps=not enrollment.is_decoded)
+        self._tables = tables_of(self._worker, replica.model)
+        self._push = Push(
+            self._worker, replica, self._tables, report_difference, self._warn, overlaps=not enrollment.is_decoded
+        )
         self._push.take_over_clipping()
-        self._guard = WeightGuard(replica.model, self._read_sent, report_difference)
+        self._guard = WeightGuard(replica.model, self._tables, self._read_sent, report_difference)
         self._state = PolicyState(self._worker, settings, replica, self._servers, self._fetch_optimizer)
         self._report_unchecked = functools.cache(self._worker.report_unchecked)
         self._main = MainScript(self._worker, settings, replica, report_difference) if self._has_groups else None
         if text := self._servers.substitution:
             report_difference("optimizer", text)
+        model, sparse = replica.model, replica.model.sparse_weights()
+        for name, tensor in zip(model.names[: model.dense_count], model.tensors()):
+            if tensor in sparse:
+                self._warn(sent_whole(name))
 
     def next(self, epoch: int, until: int, sync_step: int) -> Assignment | Pause:
         self._side_seconds += time.perf_counter() - self._resumed
@@ -191,7 +230,7 @@ class PolicyBackend:
         # A part without samples moves the schedulers too, and pushes no learning rate.
         if part.step >= progress.step - progress.run_start:
             self._replica.skip_to(progress.run_start + part.step)
-            self._note_hyperparameters()
+            self._replica.step_groups = [dict(group) for group in self._servers.hyperparameters()]
         self._push.begin()
         self._push_seconds = 0.0
         return self._assignment(part, progress.step - progress.run_start)
@@ -239,11 +278,13 @@ class PolicyBackend:
 
     def end_step(self, sample: Sequence[float]) -> None:
         self._trained_epoch = self._replica.progress.epoch
-        if not self._is_pushed:
-            if self._replica.progress.open_steps:
-                self._servers.check_skipped()
-            self._has_unreported_end = True  # If an exception has ended the window, the batch must go back to the run.
-        self._is_pushed = False
+        missing = [optimizer for optimizer in self._replica.optimizers if optimizer not in self._update.stepped]
+        if not missing:
+            self._update = _Update()
+            return
+        if self._update.stepped or self._replica.progress.open_steps:
+            self._servers.check_skipped(missing)
+        self._has_unreported_end = True  # If an exception has ended the window, the batch must go back to the run.
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
         if effect is Effect.DIFFERENCE:  # A run with a policy repeats no step.
@@ -378,6 +419,7 @@ class PolicyBackend:
 
     def _add(self, index: int) -> None:
         began = time.perf_counter()
+        self._update.has_later_backward = bool(self._update.stepped)
         self._push.add(index)
         self._push_seconds += time.perf_counter() - began
 
@@ -386,46 +428,60 @@ class PolicyBackend:
         self._replica.model.await_devices()
         return time.perf_counter() - self._resumed - self._push_seconds
 
-    def _send(self, is_extra: bool, weight: float) -> None:
-        seconds = self._own_seconds()
-        self._servers.check_update(is_first=not self._is_pushed)
-        self._guard.check()
-        self._is_pushed = True
+    def _send(self, is_extra: bool, optimizer: Optimizer, weight: float) -> None:
+        seconds, began = self._own_seconds(), time.perf_counter()
+        self._update.add(optimizer)
         keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
         if not keeps_step_options:
-            if self._main:
+            if self._main and len(self._update.stepped) == 1:
                 self._main.before_push(self._part(*self._batch).step)
-            self._note_hyperparameters()
-        unscaling = self._servers.unscaling()
-        if unscaling is None:
-            if self._has_groups:
-                self.report(Effect.DIFFERENCE, "overflow", "a GradScaler has left out one host's part of a step")
-            self._skip(seconds)
-        else:
-            self._push_gradient(unscaling, weight, seconds)
+            self._note_hyperparameters(optimizer)
+        self._take_gradients(optimizer, weight)
+        if len(self._update.stepped) < len(self._replica.optimizers):
+            self._push_seconds += time.perf_counter() - began
+            return
+        self._guard.check()
+        self._end_push(seconds)
         # The script finds the new weights after its step, as it does alone.
         self._await_position(ENDLESS, is_in_step=True)
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
-    def _note_hyperparameters(self) -> None:
-        self._replica.step_groups = [dict(group) for group in self._servers.hyperparameters()]
+    def _note_hyperparameters(self, optimizer: Optimizer) -> None:
+        """The scheduler of an optimizer that has stepped earlier may have moved on already."""
+        groups, noted = self._servers.hyperparameters(), self._replica.step_groups
+        renewed = self._servers.groups_of(optimizer) if noted else range(len(groups))
+        self._replica.step_groups = [
+            dict(group) if number in renewed else noted[number] for number, group in enumerate(groups)
+        ]
 
-    def _push_gradient(self, unscaling: float, weight: float, seconds: float) -> None:
+    def _take_gradients(self, optimizer: Optimizer, weight: float) -> None:
+        factor = unscaling(optimizer)
+        if factor is None:
+            if self._has_groups:
+                self.report(Effect.DIFFERENCE, "overflow", "a GradScaler has left out one host's part of a step")
+            return
         correction = 1.0
         if self._enrollment.is_decoded:  # A code weights a part by its positions, but a short batch has other shares.
             correction = round(weight * self._step_positions / self._batch[1], 9)
+        self._servers.check_gradients(optimizer)
+        self._push.take(self._servers.tensors_of(optimizer), factor, correction)
+        self._update.taken.append(optimizer)
+        self._update.weight = weight
+
+    def _end_push(self, seconds: float) -> None:
+        """Sends the gradients that the optimizers have taken. Without any, the script has skipped its step."""
+        push, update = self._push, self._update
         options = cast("list[GroupOptions]", self._replica.step_groups)
-        groups = self._servers.with_skipped(options, lambda parameter: parameter.grad is None)
-        is_finite = self._push.complete(unscaling, correction) and math.isfinite(weight)
-        self._end_step(groups if is_finite else [], weight, seconds)
-
-    def _skip(self, seconds: float) -> None:
-        self._push.skip()
-        options: list[GroupOptions] = [{**config, "lr": 0.0} for config in self._servers.configs]
-        self._end_step(self._servers.with_skipped(options, lambda _: True), weight=0, seconds=seconds)
-
-    def _end_step(self, groups: list[Hyperparameters], weight: float, seconds: float) -> None:
-        self._worker.end_step(groups, weight, self._push.max_norm, self._push.max_value, seconds)
+        if update.taken:
+            for optimizer in self._replica.optimizers:
+                if optimizer not in update.taken:
+                    push.leave_out(self._servers.tensors_of(optimizer))
+        else:
+            push.skip()
+            options = [{**config, "lr": 0.0} for config in self._servers.configs]
+        is_finite = push.is_finite and math.isfinite(update.weight)
+        groups = self._servers.with_skipped(options, push.present) if is_finite else []
+        self._worker.end_step(groups, update.weight, push.max_norm, push.max_value, seconds)
 
     def _report_timing(self, ends_loop: bool) -> None:
         """Sends the script's time outside its steps, for the estimate of the speed-up.
@@ -463,9 +519,10 @@ class PolicyBackend:
             self._has_unreported_end = False
             seconds = self._own_seconds()
             self._guard.compare()
-            if self._main and self._settings.is_main_now:
+            if self._main and self._settings.is_main_now and not self._update.stepped:
                 self._main.before_push(self._part(*self._batch).step)
-            self._skip(seconds)
+            self._end_push(seconds)
+            self._update = _Update()
         while True:
             if not is_in_step:
                 self._state.give_if_wanted()
@@ -477,6 +534,7 @@ class PolicyBackend:
                     saving.show_wait()
                 case Answer.STATE:
                     self._state.is_wanted = True
+                    self._guard.expect_checkpoint()
                 case Answer.READ:  # The first parameters have one shard.
                     self._replica.model.read(self._replica.model.view(*self._worker.shards()))
                     self._worker.done()
@@ -499,6 +557,8 @@ class PolicyBackend:
 
     def _write_model(self) -> None:
         _store(self._worker.shards(), self._replica.model)
+        for table in self._tables:
+            table.pull()
         self._guard.note_pull()
         self._replica.mark_refreshed()
         # A script without a loader has computed a gradient of its own weights by now.

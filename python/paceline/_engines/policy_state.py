@@ -54,7 +54,8 @@ class PolicyState:
 
         Returns True if it has loaded the run's state.
         """
-        self._replica.optimizers[0].state.clear()
+        for optimizer in self._replica.optimizers:
+            optimizer.state.clear()
         packed = self._worker.first_state()
         if packed:
             self._replica.restore(None, packed)
@@ -93,8 +94,7 @@ class PolicyState:
             progress.epoch, progress.epoch_start = progress.epoch + 1, progress.step
 
     def _add_hooks(self) -> None:
-        if self._servers.has_state:
-            (optimizer,) = self._replica.optimizers
+        for optimizer in filter(self._servers.has_state, self._replica.optimizers):
             self._hooks.enter_context(optimizer.register_state_dict_post_hook(self._add_servers_state, prepend=True))
             self._hooks.enter_context(optimizer.register_load_state_dict_post_hook(_warn_of_late_load))
 
@@ -106,10 +106,10 @@ class PolicyState:
         finally:
             self._add_hooks()
 
-    def _add_servers_state(self, _: Optimizer, state_dict: dict[str, object]) -> None:
+    def _add_servers_state(self, optimizer: Optimizer, state_dict: dict[str, object]) -> None:
         vectors, scalars = self._servers.empty_state()
         if self._fetch(vectors, scalars):
-            state_dict["state"] = self._servers.take_back(vectors, scalars)
+            state_dict["state"] = self._servers.take_back(optimizer, vectors, scalars)
         else:
             logger.warning(
                 "paceline: the servers have not sent the optimizer's state, "

@@ -5,13 +5,14 @@ from __future__ import annotations
 import functools
 import itertools
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import torch
 from torch.utils.dlpack import to_dlpack
 
 from paceline import _compat, _patches
 from paceline._base import transfers
+from paceline._engines.tables import Table
 from paceline._state.replica import Replica
 from paceline._state.tensors import chunks_of
 from paceline._worker import PolicyWorker
@@ -21,6 +22,8 @@ _Parameters = torch.Tensor | Iterable[torch.Tensor]  # What PyTorch's clipping f
 _ROUNDING = 0.01  # Relative error of a norm in bfloat16.
 _CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
 
+_NO_TABLE = "has a sparse gradient, but each step sends it whole. Use nn.Embedding(sparse=True), and SGD, Adagrad or SparseAdam"
+
 
 class Push:
     """The gradient of one window, on its way to the servers.
@@ -29,18 +32,34 @@ class Push:
     step, and no hook shows that. So the push compares each tensor's sum at the step. After a change it writes all
     again, and no longer overlaps.
 
+    Each optimizer's step takes the gradients of its own parameters, because the script may clear them before the next
+    optimizer steps.
+
     Attributes
     ----------
+    present
+        Indices of the tensors whose gradients the push has taken in this window.
+    is_finite
+        Whether all these gradients are finite.
     max_norm, max_value
         The clipping that the script has asked for in this window, or 0. The servers apply it to the mean of the
         pushes.
     """
 
     def __init__(
-        self, worker: PolicyWorker, replica: Replica, report: Callable[[str, str], None], overlaps: bool
+        self,
+        worker: PolicyWorker,
+        replica: Replica,
+        tables: Sequence[Table],
+        report: Callable[[str, str], None],
+        warn: Callable[[str], None],
+        overlaps: bool,
     ) -> None:
-        self._worker, self._replica, self._model, self._report = worker, replica, replica.model, report
-        self._overlaps = overlaps
+        self._worker, self._replica, self._model = worker, replica, replica.model
+        self._tables, self._report, self._warn = tables, report, warn
+        self._overlaps = overlaps and not tables and len(replica.optimizers) == 1
+        self.present: set[int] = set()
+        self.is_finite = True
         self._sums: dict[int, torch.Tensor] = {}  # By the tensors' indices, after the window's last backward pass.
         self._unsent = len(self._model.buckets)
         self._buffers: list[torch.Tensor] = []  # The servers' values.
@@ -73,6 +92,7 @@ class Push:
     def begin(self) -> None:
         self._withdraw()
         self._sums, self.max_norm, self.max_value = {}, 0.0, 0.0
+        self.present, self.is_finite = set(), True
 
     def add(self, index: int) -> None:
         """A backward pass that seems to be the window's last has completed the gradient of this tensor."""
@@ -85,28 +105,32 @@ class Push:
         if index in self._sums or self._replica.scales_loss:
             self._overlaps = False
             self._withdraw()
-        self._sums[index] = _sum(model.parameters[index - model.buffer_count].grad)
+        parameter = model.parameters[index - model.buffer_count]
+        if parameter.grad is not None and parameter.grad.is_sparse:  # All later readers then share this work.
+            parameter.grad = parameter.grad.coalesce()
+        self._sums[index] = _sum(parameter.grad)
         while (
             self._overlaps
             and self._unsent > 1
             and all(member in self._sums for member in model.buckets[self._unsent - 1])
         ):
             self._unsent -= 1
-            bucket = model.buckets[self._unsent]
-            self._write(
-                bucket.start, [model.parameters[member - model.buffer_count].grad for member in bucket], is_early=True
-            )
+            self._write(self._gradients(model.buckets[self._unsent]), is_early=True)
 
     @torch.no_grad()
-    def complete(self, unscaling: float, weight: float) -> bool:
-        """Writes the rest, times `weight`. Returns False if it is not finite.
+    def take(self, indices: Sequence[int], unscaling: float, weight: float) -> None:
+        """Writes what is missing of these ascending tensors, times `weight`.
 
         Buffers are sent as their change, which the servers subtract.
         """
+        if not indices:  # The optimizer has only frozen parameters.
+            return
         model = self._model
         # A mask may hold -inf.
-        changes = [(old - new).masked_fill_(old == new, 0) for old, new in zip(self._buffers, model.buffers())]
-        tensors = [*changes, *(parameter.grad for parameter in model.parameters)]
+        pairs = enumerate(zip(self._buffers, model.buffers()))
+        changes = {index: (old - new).masked_fill_(old == new, 0) for index, (old, new) in pairs}
+        gradients = self._gradients(indices)
+        tensors = {**changes, **gradients}
         sums, has_changed = self._compare_sums(tensors)
         if has_changed:
             self._withdraw()
@@ -118,22 +142,34 @@ class Push:
         factor = unscaling * weight
         if factor != 1:  # The early buckets lack the factor.
             self._withdraw()
-        first_sent = model.buckets[self._unsent - 1].stop
-        self._write(model.buffer_count, tensors[model.buffer_count : first_sent], factor)
-        self._write(0, changes, weight)
+        first_sent = min(model.buckets[self._unsent - 1].stop, model.dense_count)
+        self._write({index: gradient for index, gradient in gradients.items() if index < first_sent}, factor)
+        self._write(changes, weight)
+        for index, table in enumerate(self._tables, model.dense_count):
+            if (gradient := gradients.get(index)) is not None:
+                table.push(gradient, factor, self._warn)
         model.copier.wait()
         self._unsent = len(model.buckets)
-        return all(map(_is_finite, tensors, sums))
+        self.present |= {index for index, gradient in gradients.items() if gradient is not None}
+        self.is_finite = self.is_finite and all(map(_is_finite, tensors.values(), sums))
 
-    def _compare_sums(self, tensors: Sequence[torch.Tensor | None]) -> tuple[list[float], bool]:
+    def _gradients(self, indices: Iterable[int]) -> dict[int, torch.Tensor | None]:
+        return {index: self._model.parameters[index - self._model.buffer_count].grad for index in indices}
+
+    def _compare_sums(self, tensors: Mapping[int, torch.Tensor | None]) -> tuple[list[float], bool]:
         """Returns each tensor's sum, and whether a gradient has changed since the backward pass."""
-        earlier, self._sums = self._sums, {}
-        fetched = torch.cat(transfers.gather([*map(_sum, tensors), *earlier.values()])).tolist()
-        sums, earlier_sums = fetched[: len(tensors)], fetched[len(tensors) :]
-        return sums, any(sums[index] != before for index, before in zip(earlier, earlier_sums))
+        earlier = {index: self._sums.pop(index) for index in tensors if index in self._sums}
+        fetched = torch.cat(transfers.gather([*map(_sum, tensors.values()), *earlier.values()])).tolist()
+        sums, earlier_sums = dict(zip(tensors, fetched)), fetched[len(tensors) :]
+        return list(sums.values()), any(sums[index] != before for index, before in zip(earlier, earlier_sums))
+
+    def leave_out(self, indices: Iterable[int]) -> None:
+        """Writes zeros for these tensors, because their optimizer has not stepped."""
+        self._write(dict.fromkeys(index for index in indices if index < self._model.dense_count))
+        self._model.copier.wait()
 
     def skip(self) -> None:
-        """Writes a gradient of zeros, for a step that the script has skipped."""
+        """Writes a gradient of zeros, for a step that the script has skipped. It must have taken nothing."""
         self.begin()
         self._worker.write_zeros(0, self._model.size)
 
@@ -143,21 +179,23 @@ class Push:
             self._worker.announce(self._model.size)
             self._unsent = len(self._model.buckets)
 
-    def _write(
-        self, first: int, tensors: Sequence[torch.Tensor | None], factor: float = 1.0, is_early: bool = False
-    ) -> None:
-        offsets = self._model.offsets[first:]
+    def _write(self, dense: Mapping[int, torch.Tensor | None], factor: float = 1.0, is_early: bool = False) -> None:
+        """The keys are the ascending indices of the tensors. None stands for zeros."""
+        model, tensors = self._model, list(dense.values())
+        offsets = [model.offsets[index] for index in dense]
 
         def job() -> None:
             staged: list[torch.Tensor | None] = []
-            for tensor, begin, end in zip(tensors, offsets, offsets[1:]):
+            for (index, tensor), begin in zip(dense.items(), offsets):
                 if tensor is None:
-                    self._worker.write_zeros(begin, end - begin)
+                    self._worker.write_zeros(begin, model.offsets[index + 1] - begin)
                     staged.append(None)
                 elif factor == 1 and transfers.is_plain(tensor):
                     self._worker.write(begin, to_dlpack(tensor))
                     staged.append(None)
                 else:
+                    if tensor.is_sparse:
+                        self._warn(f"{model.names[index]} {_NO_TABLE}")
                     staged.append(tensor.to_dense())
             chunks = chunks_of(staged, offsets)
             for chunk, values in zip(chunks, transfers.download(chunk.pack() for chunk in chunks)):
@@ -233,7 +271,7 @@ class Push:
 
     def _can_clip(self, parameters: Iterable[torch.Tensor], limit: float) -> bool:
         """The servers clip once, and all gradients together."""
-        if not self._sums or self.max_norm or self.max_value or not limit > 0:
+        if not self._sums or self.present or self.max_norm or self.max_value or not limit > 0:
             return False
         given, own = (
             {tensor for tensor in tensors if tensor.grad is not None}
@@ -242,14 +280,19 @@ class Push:
         return bool(own) and given == own
 
 
+def values_of(gradient: torch.Tensor) -> torch.Tensor:
+    """Returns a dense gradient as it is, and the stored values of a sparse one."""
+    return gradient.coalesce().values() if gradient.is_sparse else gradient
+
+
 def _sum(tensor: torch.Tensor | None) -> torch.Tensor:
-    return torch.zeros(1) if tensor is None else tensor.detach().to_dense().sum(dtype=torch.float32).view(1)
+    return torch.zeros(1) if tensor is None else values_of(tensor.detach()).sum(dtype=torch.float32).view(1)
 
 
 def _is_finite(tensor: torch.Tensor | None, total: float) -> bool:
     if tensor is None or math.isfinite(total):
         return True
-    return bool(tensor.to_dense().isfinite().all())  # A sum of finite values can overflow.
+    return bool(values_of(tensor).isfinite().all())  # A sum of finite values can overflow.
 
 
 def _listed(parameters: _Parameters) -> list[torch.Tensor]:
@@ -257,7 +300,7 @@ def _listed(parameters: _Parameters) -> list[torch.Tensor]:
 
 
 def _norm(parameters: Iterable[torch.Tensor]) -> torch.Tensor:
-    gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
+    gradients = [values_of(parameter.grad) for parameter in parameters if parameter.grad is not None]
     norms = [
         _compat.total_norm(list(group)) for _, group in itertools.groupby(gradients, lambda gradient: gradient.device)
     ]

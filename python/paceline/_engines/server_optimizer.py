@@ -1,9 +1,10 @@
-"""Hands a script's optimizer over to the servers."""
+"""Hands a script's optimizers over to the servers."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping, Sequence
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, TypedDict
 
 import torch
@@ -11,12 +12,22 @@ from torch.optim import Optimizer
 
 from paceline._base import advice
 from paceline._engines import bnb_adam
-from paceline._state.tensors import FlatModel
+from paceline._engines.push import values_of
+from paceline._engines.tables import find_tables, has_sparse_rows
+from paceline._state.tensors import FlatModel, is_sparse_embedding
 from paceline._worker import Hyperparameters
 from paceline.errors import InvalidArgument
 
-_WAY_OUT = f"leave out {advice.SERVER_OPTION}: the workers then run the script's own optimizer"
-_NAMES = {torch.optim.SGD: "sgd", torch.optim.Adam: "adam", torch.optim.AdamW: "adamw"}
+WAY_OUT = f"leave out {advice.SERVER_OPTION}: the workers then run the script's own optimizer"
+_NAMES = {
+    torch.optim.SGD: "sgd",
+    torch.optim.Adam: "adam",
+    torch.optim.AdamW: "adamw",
+    torch.optim.Adagrad: "adagrad",
+    torch.optim.SparseAdam: "sparse_adam",
+}
+# Scalars that the servers keep for each tensor. The first one counts its steps.
+_SCALARS = {"sgd": 0, "adam": 2, "adamw": 2, "adagrad": 1, "sparse_adam": 1}
 _FLOAT = torch.finfo(torch.float32)
 _DECAY = (0, 1 - _FLOAT.eps / 4)  # Larger values round to 1.
 # The servers refuse a push with other values (optim::check).
@@ -27,6 +38,7 @@ _RANGES = {
     "beta1": _DECAY,
     "beta2": _DECAY,
     "eps": (_FLOAT.tiny, _FLOAT.max),
+    "lr_decay": (0, _FLOAT.max),
 }
 
 
@@ -41,10 +53,14 @@ class GroupOptions(TypedDict, total=False):
     beta1: float
     beta2: float
     eps: float
+    lr_decay: float
+    initial_accumulator_value: float
 
 
 class ServerOptimizer:
-    """Describes an optimizer to the servers, and checks that they can do what the script asks of it.
+    """Describes the script's optimizers to the servers, and checks that they can do what the script asks of them.
+
+    The servers know only parameter groups. Those of all optimizers form one list, in the order of the optimizers.
 
     Attributes
     ----------
@@ -58,106 +74,139 @@ class ServerOptimizer:
     """
 
     def __init__(self, model: FlatModel, optimizers: Sequence[Optimizer]) -> None:
-        if len(optimizers) != 1:
+        if not optimizers:
+            raise InvalidArgument(f"under {advice.SERVER_OPTION} the servers need the script's optimizer", WAY_OUT)
+        self._model, self._optimizers = model, optimizers
+        self._owners = [optimizer for optimizer, _ in self._all_groups()]  # For each group.
+        self._indices = {parameter: index for index, parameter in enumerate(model.parameters, model.buffer_count)}
+        self._groups = self._find_groups()  # By the indices of the tensors, in ascending order.
+        tables = find_tables(model.modules, optimizers)
+        self._tables = [index for parameter, index in self._indices.items() if parameter in tables]
+        for optimizer in filter(bnb_adam.is_adam, optimizers):
+            if options := bnb_adam.other_options(optimizer):
+                raise InvalidArgument(
+                    f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}",
+                    WAY_OUT,
+                )
+        self.configs = [_config_of(optimizer, group) for optimizer, group in self._all_groups()]
+        table_groups = {self._groups[index] for index in self._tables}
+        for number, config in enumerate(self.configs):
+            # A scheduler may raise the momentum from 0, and then the servers need a velocity.
+            if config.get("momentum") == 0 and number not in table_groups:
+                config["momentum"] = float(self._owners[number].defaults["momentum"])
+        self._check_tables(self.configs)
+        self._check_layers()
+
+    def _all_groups(self) -> list[tuple[Optimizer, dict[str, Any]]]:
+        return [(optimizer, group) for optimizer in self._optimizers for group in optimizer.param_groups]
+
+    def _find_groups(self) -> dict[int, int]:
+        names, groups = self._model.names, {}
+        for number, (_, group) in enumerate(self._all_groups()):
+            for index in (self._indices[parameter] for parameter in group["params"] if parameter in self._indices):
+                if groups.setdefault(index, number) != number:
+                    raise InvalidArgument(
+                        f"under {advice.SERVER_OPTION} each parameter has one optimizer, but {names[index]} has two",
+                        WAY_OUT,
+                    )
+        if untrained := [names[index] for index in self._indices.values() if index not in groups]:
             raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} the servers apply one optimizer, not {len(optimizers)}", _WAY_OUT
+                f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {WAY_OUT}"
             )
-        (self._optimizer,) = optimizers
-        self._groups = {
-            parameter: number
-            for number, group in enumerate(self._optimizer.param_groups)
-            for parameter in group["params"]
-        }
-        self._model = model
-        if untrained := [
-            name
-            for name, parameter in zip(model.names[model.buffer_count :], model.parameters)
-            if parameter not in self._groups
-        ]:
-            raise InvalidArgument(
-                f"the optimizer does not train {', '.join(untrained[:5])}", f"set requires_grad = False, or {_WAY_OUT}"
-            )
-        options = bnb_adam.other_options(self._optimizer) if bnb_adam.is_adam(self._optimizer) else []
-        if options:
-            raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} the servers cannot apply bitsandbytes' own setting of {options[0]}",
-                _WAY_OUT,
-            )
-        self.configs = [_config_of(self._optimizer, group) for group in self._optimizer.param_groups]
-        for config in self.configs:
-            if config.get("momentum") == 0:  # A scheduler may raise it from 0, and then the servers need a velocity.
-                config["momentum"] = float(self._optimizer.defaults["momentum"])
+        return dict(sorted(groups.items()))
+
+    def _check_tables(self, groups: Sequence[GroupOptions]) -> None:
+        """optim::check_for_table has the same rule, but knows no names."""
+        for index in self._tables:
+            group = groups[self._groups[index]]
+            if option := next(filter(group.get, ("momentum", "weight_decay")), None):
+                raise InvalidArgument(
+                    f"under {advice.SERVER_OPTION} the servers update only the touched rows of the sparse table "
+                    f"{self._model.names[index]}, but {option} would move every row",
+                    f"put the tables into a parameter group with {option}=0, or use sparse=False",
+                )
+
+    def _check_layers(self) -> None:
+        for layer in filter(is_sparse_embedding, self._model.layers()):
+            if layer.max_norm is not None and layer.weight in self._indices:
+                raise InvalidArgument(
+                    f"under {advice.SERVER_OPTION} only the servers may change the table "
+                    f"{self._model.names[self._indices[layer.weight]]}, but its max_norm rescales rows in each lookup",
+                    f"leave out max_norm and normalize the result of the lookup, or {advice.leave_servers()}",
+                )
 
     @property
     def substitution(self) -> str:
-        """A sentence for the user if the servers' optimizer is not the script's own, or else an empty text."""
-        if not bnb_adam.is_adam(self._optimizer):
-            return ""
-        return (
-            f"the servers' AdamW stands in for bitsandbytes' {type(self._optimizer).__name__}, "
-            "and keeps its state in 32 bits"
-        )
+        """A sentence for the user if one of the servers' optimizers is not the script's own, or else an empty text."""
+        for optimizer in filter(bnb_adam.is_adam, self._optimizers):
+            return (
+                f"the servers' AdamW stands in for bitsandbytes' {type(optimizer).__name__}, "
+                "and keeps its state in 32 bits"
+            )
+        return ""
 
     def describe(self) -> list[dict[str, object]]:
         """Returns `FlatModel.describe()` with the group of each tensor."""
-        return [
-            entry | {"group": self._groups.get(tensor, 0)}
-            for entry, tensor in zip(self._model.describe(), self._model.tensors())
-        ]
+        return [entry | {"group": self._groups.get(index, 0)} for index, entry in enumerate(self._model.describe())]
+
+    def groups_of(self, optimizer: Optimizer) -> list[int]:
+        return [number for number, owner in enumerate(self._owners) if owner is optimizer]
+
+    def tensors_of(self, optimizer: Optimizer) -> list[int]:
+        """Returns the ascending indices of the tensors that this optimizer trains."""
+        return [index for index, group in self._groups.items() if self._owners[group] is optimizer]
 
     def hand_over(self) -> tuple[torch.Tensor, list[float]]:
-        """Returns the state of the script's optimizer as `core::OptimizerStart`. A fresh optimizer has none."""
-        optimizer, model = self._optimizer, self._model
-        if not any(optimizer.state.values()):
+        """Returns the state of the script's optimizers as `core::OptimizerStart`. Fresh optimizers have none."""
+        model = self._model
+        if all(map(_is_fresh, self._optimizers)):
             return torch.zeros(0, model.size, dtype=torch.float32, device="cpu"), []
-        keys = [_state_keys(config) for config in self.configs]
-        vectors = torch.zeros(max(map(len, keys)), model.size, dtype=torch.float32, device="cpu")
-        steps = [0.0] * len(model.names)
-        for index, parameter in enumerate(model.parameters, model.buffer_count):
-            state = optimizer.state[parameter]
+        vectors, scalars = (tensor.zero_() for tensor in self.empty_state())
+        for parameter, index in self._indices.items():
+            optimizer, config = self._owners[self._groups[index]], self.configs[self._groups[index]]
+            state = optimizer.state.get(parameter, {})
             if bnb_adam.is_adam(optimizer):
                 state = bnb_adam.plain_state(state)
-            steps[index] = float(state.get("step", 0))
+            if _SCALARS[config["name"]]:
+                scalars[index, 0] = float(state.get("step", 0))
             span = slice(model.offsets[index], model.offsets[index + 1])
-            for vector, key in zip(vectors, keys[self._groups[parameter]]):
+            for vector, key in zip(vectors, _state_keys(config)):
                 if state.get(key) is not None:
                     vector[span].view_as(parameter).copy_(state[key])
-        if self.configs[0]["name"] == "sgd":
-            return vectors, []
-        # For each tensor, Adam has its steps and its pending weight decay.
-        return vectors, [scalar for count in steps for scalar in (count, 0.0)]
+        return vectors, scalars.view(-1).tolist()
 
-    @property
-    def has_state(self) -> bool:
-        return any(map(_state_keys, self.configs))
+    def has_state(self, optimizer: Optimizer) -> bool:
+        return any(_state_keys(self.configs[number]) for number in self.groups_of(optimizer))
 
     def empty_state(self) -> tuple[torch.Tensor, torch.Tensor]:
-        """Returns room for the servers' state: float32 vectors [vectors, model size], and scalars [tensors, 2 for Adam
-        or 0].
-        """
+        """Returns room for the servers' state in float32: [vectors, model size], and [tensors, scalars]."""
         vectors = max(len(_state_keys(config)) for config in self.configs)
-        scalars = 0 if self.configs[0]["name"] == "sgd" else 2
+        scalars = max(_SCALARS[config["name"]] for config in self.configs)
         empty = functools.partial(torch.empty, dtype=torch.float32, device="cpu")
         return empty(vectors, self._model.size), empty(len(self._model.names), scalars)
 
-    def take_back(self, vectors: torch.Tensor, scalars: torch.Tensor) -> dict[int, Mapping[str, object]]:
-        """Undoes `hand_over`.
+    def take_back(
+        self, optimizer: Optimizer, vectors: torch.Tensor, scalars: torch.Tensor
+    ) -> dict[int, Mapping[str, object]]:
+        """Undoes `hand_over` for one optimizer.
 
-        Returns the entry "state" of the optimizer's `state_dict()`, with float32 tensors on the CPU.
+        Returns the entry "state" of its `state_dict()`, with float32 tensors on the CPU.
         """
-        optimizer, model = self._optimizer, self._model
-        places = {parameter: index for index, parameter in enumerate(model.parameters, model.buffer_count)}
         found: dict[int, Mapping[str, object]] = {}
         for number, parameter in enumerate(
             parameter for group in optimizer.param_groups for parameter in group["params"]
         ):
-            if (index := places.get(parameter)) is None:  # It is frozen.
+            if (index := self._indices.get(parameter)) is None:  # It is frozen.
                 continue
-            keys, span = _state_keys(self.configs[self._groups[parameter]]), slice(*model.offsets[index : index + 2])
-            state = {key: vector[span].view(parameter.shape).clone() for key, vector in zip(keys, vectors)}
-            if scalars.numel():
-                state["step"] = scalars[index, 0].clone()
-            if state and state.get("step", 1) > 0:
+            config, span = self.configs[self._groups[index]], slice(*self._model.offsets[index : index + 2])
+            state: dict[str, Any] = {
+                key: vector[span].view(parameter.shape).clone() for key, vector in zip(_state_keys(config), vectors)
+            }
+            if _SCALARS[config["name"]]:
+                steps = scalars[index, 0].clone()
+                state["step"] = math.ceil(steps) if config["name"] == "sparse_adam" else steps
+            # Only Adagrad has a state before its first step.
+            if state and (state.get("step", 1) > 0 or config["name"] == "adagrad"):
                 found[number] = bnb_adam.own_state(state) if bnb_adam.is_adam(optimizer) else state
         return found
 
@@ -170,64 +219,81 @@ class ServerOptimizer:
             A value is out of range, or needs state that the servers do not keep.
         """
         groups: list[GroupOptions] = [
-            {**_config_of(self._optimizer, group), "lr": float(group["lr"])} for group in self._optimizer.param_groups
+            {**_config_of(optimizer, group), "lr": float(group["lr"])} for optimizer, group in self._all_groups()
         ]
         if [group["name"] for group in groups] != [config["name"] for config in self.configs]:
             raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} the optimizer's groups of parameters may not change", _WAY_OUT
+                f"under {advice.SERVER_OPTION} the optimizer's groups of parameters may not change", WAY_OUT
             )
+        self._check_tables(groups)
         if any(group.get("momentum") and not config["momentum"] for group, config in zip(groups, self.configs)):
             raise InvalidArgument(
                 "the script has raised SGD's momentum from 0, "
                 f"but under {advice.SERVER_OPTION} the servers keep no velocity for that optimizer",
-                f"give SGD() a momentum above 0 and set it to 0 afterwards, or {_WAY_OUT}",
+                f"give SGD() a momentum above 0 and set it to 0 afterwards, or {WAY_OUT}",
             )
         for group in groups:
             _check_ranges(group)
         return groups
 
-    def with_skipped(
-        self, groups: Sequence[GroupOptions], is_skipped: Callable[[torch.Tensor], bool]
-    ) -> list[Hyperparameters]:
-        """Returns the groups' hyperparameters with the indices of the tensors that the servers must leave alone."""
+    def with_skipped(self, groups: Sequence[GroupOptions], present: Collection[int]) -> list[Hyperparameters]:
+        """Returns the groups' hyperparameters. The servers must leave all tensors alone but the `present` ones."""
         skipped: list[list[int]] = [[] for _ in groups]
-        for index, parameter in enumerate(self._model.parameters, self._model.buffer_count):
-            if is_skipped(parameter):
-                skipped[self._groups[parameter]].append(index)
+        for index, group in self._groups.items():
+            if index not in present:
+                skipped[group].append(index)
         return [Hyperparameters(**group, skipped=indices) for group, indices in zip(groups, skipped)]
 
-    def unscaling(self) -> float | None:
-        """GradScaler leaves it to a fused optimizer to unscale the gradients.
+    def check_gradients(self, optimizer: Optimizer) -> None:
+        """Raises InvalidArgument if SparseAdam would update other values than whole rows."""
+        for index in self.tensors_of(optimizer) if isinstance(optimizer, torch.optim.SparseAdam) else ():
+            gradient = self._model.parameters[index - self._model.buffer_count].grad
+            if gradient is not None and not has_sparse_rows(gradient):
+                raise InvalidArgument(
+                    f"under {advice.SERVER_OPTION} SparseAdam needs sparse rows, "
+                    f"but {self._model.names[index]} has another gradient",
+                    "give SparseAdam only the weights of embeddings with sparse=True",
+                )
 
-        Returns the factor, or None to skip the step.
+    def check_skipped(self, optimizers: Iterable[Optimizer]) -> None:
+        """The script has made a backward pass without a step of these optimizers.
+
+        That is right only if it drops their gradients, as GradScaler does.
         """
-        if getattr(self._optimizer, "found_inf", False):
-            return None
-        scale = getattr(self._optimizer, "grad_scale", None)
-        return 1.0 if scale is None else 1 / float(scale)
-
-    def check_update(self, is_first: bool) -> None:
-        """Raises InvalidArgument if the servers cannot make the step that the script asks for.
-
-        `is_first` says whether this is the first step of its batch.
-        """
-        if not is_first:
-            raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} a batch has one optimizer.step(), and this one has more", _WAY_OUT
+        for optimizer in optimizers:
+            own = (
+                self._model.parameters[index - self._model.buffer_count].grad for index in self.tensors_of(optimizer)
             )
+            gradients = [values_of(gradient) for gradient in own if gradient is not None]
+            if any(values.any() for values in gradients) and all(values.isfinite().all() for values in gradients):
+                raise InvalidArgument(
+                    f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), "
+                    "and this script accumulates gradients",
+                    f"{advice.accumulation()} and step after each epoch's last batch too, or {WAY_OUT}",
+                )
 
-    def check_skipped(self) -> None:
-        """The script has made a backward pass without a step.
 
-        That is right only if it drops the gradient, as GradScaler does.
-        """
-        gradients = [parameter.grad.to_dense() for parameter in self._model.parameters if parameter.grad is not None]
-        if any(gradient.any() for gradient in gradients) and all(gradient.isfinite().all() for gradient in gradients):
-            raise InvalidArgument(
-                f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), "
-                "and this script accumulates gradients",
-                f"{advice.accumulation()} and step after each epoch's last batch too, or {_WAY_OUT}",
-            )
+def unscaling(optimizer: Optimizer) -> float | None:
+    """GradScaler leaves it to a fused optimizer to unscale the gradients.
+
+    Returns the factor, or None to skip the step.
+    """
+    if getattr(optimizer, "found_inf", False):
+        return None
+    scale = getattr(optimizer, "grad_scale", None)
+    return 1.0 if scale is None else 1 / float(scale)
+
+
+def _is_fresh(optimizer: Optimizer) -> bool:
+    """Adagrad fills its state when it is made."""
+    if not isinstance(optimizer, torch.optim.Adagrad):
+        return not any(optimizer.state.values())
+    initial = optimizer.defaults["initial_accumulator_value"]
+    return all(
+        state["step"] == 0 and all(end == initial for end in state["sum"].aminmax())
+        for state in optimizer.state.values()
+        if state and state["sum"].numel()
+    )
 
 
 def _check_ranges(group: GroupOptions) -> None:
@@ -236,15 +302,15 @@ def _check_ranges(group: GroupOptions) -> None:
         if isinstance(value, float) and not min_value <= value < limit:
             raise InvalidArgument(
                 f"under {advice.SERVER_OPTION} the servers cannot apply {key} = {value}",
-                f"check the scheduler, or {_WAY_OUT}",
+                f"check the scheduler, or {WAY_OUT}",
             )
 
 
 def _state_keys(config: GroupOptions) -> list[str]:
     """Returns PyTorch's names of the vectors that the servers keep."""
-    if config["name"] != "sgd":
-        return ["exp_avg", "exp_avg_sq"]
-    return ["momentum_buffer"] if config["momentum"] else []
+    if config["name"] == "sgd":
+        return ["momentum_buffer"] if config["momentum"] else []
+    return ["sum"] if config["name"] == "adagrad" else ["exp_avg", "exp_avg_sq"]
 
 
 def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> GroupOptions:
@@ -253,17 +319,22 @@ def _config_of(optimizer: Optimizer, group: dict[str, Any]) -> GroupOptions:
     if name is None or unknown:
         kind = type(optimizer).__name__ + (f" with {unknown[0]}" if name else "")
         raise InvalidArgument(
-            f"under {advice.SERVER_OPTION} the servers apply SGD, Adam and AdamW, and not {kind}",
+            f"under {advice.SERVER_OPTION} the servers apply SGD, Adam, AdamW, Adagrad and SparseAdam, and not {kind}",
             advice.leave_servers(),
         )
     config = GroupOptions(
-        name="adamw" if group.get("decoupled_weight_decay") else name, weight_decay=float(group["weight_decay"])
+        name="adamw" if group.get("decoupled_weight_decay") else name, weight_decay=float(group.get("weight_decay", 0))
     )
     if name == "sgd":
         config["momentum"] = float(group["momentum"])
         config["nesterov"] = bool(group["nesterov"] and group["momentum"])
+        return config
+    config["eps"] = float(group["eps"])
+    if name == "adagrad":
+        config["lr_decay"] = float(group["lr_decay"])
+        # PyTorch ignores a group's own value.
+        config["initial_accumulator_value"] = float(optimizer.defaults["initial_accumulator_value"])
     else:
         config["beta1"] = float(group["betas"][0])
         config["beta2"] = float(group["betas"][1])
-        config["eps"] = float(group["eps"])
     return config

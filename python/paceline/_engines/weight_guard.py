@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import torch
 
 from paceline import _compat
 from paceline._base import advice
+from paceline._engines.tables import Table
 from paceline._state.tensors import FlatModel, chunks_of
 from paceline.errors import InvalidArgument
 
@@ -25,12 +26,21 @@ class WeightGuard:
     change its weights after its last step. Version counters miss writes through `.data`, so the guard compares
     checksums of the bits. Only if those differ does it ask for the servers' values, with
     `read(offset, out)`. A change that may be rounding goes to `report(kind, text)`.
+
+    A table is too large for a pass in each step. The guard compares the rows that the last steps have touched, and
+    all rows after `expect_checkpoint`.
     """
 
     def __init__(
-        self, model: FlatModel, read: Callable[[int, torch.Tensor], bool], report: Callable[[str, str], None]
+        self,
+        model: FlatModel,
+        tables: Sequence[Table],
+        read: Callable[[int, torch.Tensor], bool],
+        report: Callable[[str, str], None],
     ) -> None:
-        self._model, self._read, self._report = model, read, report
+        self._model, self._tables, self._read, self._report = model, tables, read, report
+        self._dense = model.parameters[: model.dense_count - model.buffer_count]
+        self._checks_all_rows = False
         self._sent: torch.Tensor | None = None  # Checksums of the servers' values.
         self._changed: str | None = None  # Name of the first parameter that has lost a change.
 
@@ -38,14 +48,17 @@ class WeightGuard:
         """The model has just got the servers' values."""
         self._sent = self._checksums()
 
+    def expect_checkpoint(self) -> None:
+        self._checks_all_rows = True
+
     def compare(self) -> None:
         """The step ends, and the servers' next values will overwrite the model."""
-        if (
-            self._sent is not None
-            and not self._changed
-            and not torch.equal(self._sent, self._checksums().to(self._sent.device))
-        ):
+        if self._sent is None or self._changed:
+            return
+        if not torch.equal(self._sent, self._checksums().to(self._sent.device)):
             self._changed = self._find_changed()
+        self._changed = self._changed or self._find_changed_table()
+        self._checks_all_rows = False
 
     def check(self) -> None:
         """The script trains on.
@@ -63,27 +76,44 @@ class WeightGuard:
             )
 
     def _checksums(self) -> torch.Tensor:
-        chunks = chunks_of(self._model.parameters, self._model.offsets[self._model.buffer_count :])
+        chunks = chunks_of(self._dense, self._model.offsets[self._model.buffer_count :])
         sums = [_compat.flatten(chunk.pieces).view(_INTEGERS[chunk.dtype.itemsize]).sum() for chunk in chunks]
-        return torch.stack([one.to(sums[-1].device) for one in sums])
+        return torch.stack([one.to(sums[-1].device) for one in sums]) if sums else torch.zeros(0)
 
     def _find_changed(self) -> str | None:
         model, first = self._model, self._model.buffer_count
-        for name, offset, parameter in zip(model.names[first:], model.offsets[first:], model.parameters):
+        for name, offset, parameter in zip(model.names[first:], model.offsets[first:], self._dense):
             sent = torch.empty(parameter.shape, dtype=torch.float32, device="cpu")
             if not self._read(offset, sent):  # The run has ended.
                 break
-            own, sent = parameter.detach().cpu().nan_to_num(0, 0, 0), sent.to(parameter.dtype).nan_to_num(0, 0, 0)
-            if torch.equal(own, sent):
-                continue
-            if not _is_rounding(own, sent):
+            if self._is_changed(name, parameter.detach().cpu(), sent.to(parameter.dtype)):
                 return name
-            text = f"the servers ignore tiny changes that the script makes to its weights, such as {name}"
-            self._report(
-                "changed_weights",
-                f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer",
-            )
         return None
+
+    def _find_changed_table(self) -> str | None:
+        for table in self._tables:
+            for rows in table.all_rows() if self._checks_all_rows else table.recent_rows():
+                own, sent = table.own(rows), table.sent(rows)
+                if sent is None or torch.equal(own, sent):
+                    continue
+                if self._is_changed(table.name, own, sent):
+                    return table.name
+                table.restore([rows])  # No pull would undo the rounding.
+        return None
+
+    def _is_changed(self, name: str, own: torch.Tensor, sent: torch.Tensor) -> bool:
+        """It only reports a change that may be rounding."""
+        own, sent = own.nan_to_num(0, 0, 0), sent.nan_to_num(0, 0, 0)
+        if torch.equal(own, sent):
+            return False
+        if not _is_rounding(own, sent):
+            return True
+        text = f"the servers ignore tiny changes that the script makes to its weights, such as {name}"
+        self._report(
+            "changed_weights",
+            f"{text}. That is harmless for rounding, but a weight decay must be that of the optimizer",
+        )
+        return False
 
 
 def _is_rounding(own: torch.Tensor, sent: torch.Tensor) -> bool:

@@ -8,7 +8,7 @@ import math
 import operator
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeGuard, TypeVar
 
 import torch
 from torch.nn.parameter import is_lazy
@@ -38,6 +38,10 @@ def has_values(tensor: torch.Tensor) -> bool:
     An offloaded one gets a fresh copy for each forward pass, so it never changes.
     """
     return not is_lazy(tensor) and not tensor.is_meta
+
+
+def is_sparse_embedding(layer: torch.nn.Module) -> TypeGuard[torch.nn.Embedding | torch.nn.EmbeddingBag]:
+    return isinstance(layer, (torch.nn.Embedding, torch.nn.EmbeddingBag)) and layer.sparse
 
 
 def _is_frozen(layer: torch.nn.Module, name: str) -> bool:
@@ -291,6 +295,7 @@ class FlatModel:
     A backward pass completes the vector from its end. The optimizers may train parameters
     that no model has, such as the temperature of a loss. These are sent too, and so are the frozen parameters in
     `trained`. The weights of `frozen_models` are never sent. They only count among the `frozen_tensors`.
+    The `tables` come last, behind the first `dense_count` tensors, because the parameter server sends them as rows.
 
     Raises
     ------
@@ -304,6 +309,7 @@ class FlatModel:
         optimizers: Sequence[Optimizer] = (),
         trained: Collection[torch.Tensor] = (),
         frozen_models: Sequence[torch.nn.Module] = (),
+        tables: Collection[torch.Tensor] = frozenset(),
     ) -> None:
         self._frozen_models = frozen_models
         self.modules = [_compat.unwrap(wrapped) for wrapped in models]
@@ -337,6 +343,7 @@ class FlatModel:
         self._owners = {name: (module, attribute) for name, module, attribute in buffers.values()}
         known = [weight for weight in self._aliases if has_values(weight) and weight.numel() > 0]
         self.parameters = [weight for weight in known if weight.requires_grad or weight in trained]
+        self.parameters.sort(key=tables.__contains__)
         self._frozen = [weight for weight in known if not weight.requires_grad and weight not in trained]
         if self._lazy and not self.parameters:  # The run needs a tensor until the first forward pass.
             self.parameters = [torch.zeros(1, requires_grad=True)]
@@ -352,6 +359,7 @@ class FlatModel:
         self.buffer_count = len(self.names)
         self._vector_owners = [self._owners[name] for name in self.names]
         self.names += [self._aliases[weight][0] for weight in self.parameters]
+        self.dense_count = len(self.names) - sum(weight in tables for weight in self.parameters)
         self.shapes = [tensor.shape for tensor in self.tensors()]
         self.offsets = [0, *itertools.accumulate(shape.numel() for shape in self.shapes)]
         self.size = self.offsets[-1]
@@ -378,8 +386,7 @@ class FlatModel:
         return [layer for layer in self.layers() if isinstance(layer, kind)]
 
     def sparse_weights(self) -> set[torch.Tensor]:
-        kinds = torch.nn.Embedding, torch.nn.EmbeddingBag
-        return {layer.weight for layer in self.layers() if isinstance(layer, kinds) and layer.sparse}
+        return {layer.weight for layer in self.layers() if is_sparse_embedding(layer)}
 
     def all_buffers(self) -> dict[str, torch.Tensor]:
         """Returns all buffers but the frozen ones.
@@ -431,8 +438,11 @@ class FlatModel:
         return [parameter.device for parameter in self.one_per_device if not parameter.is_cpu]
 
     def inexact_tensors(self) -> dict[str, torch.Tensor]:
-        """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64."""
-        tensors = self.all_buffers() | dict(zip(self.names, self.tensors()))
+        """Returns the tensors that float32 cannot hold: integer buffers, and everything in float64.
+
+        It leaves out tables, because no later pull would replace their old rows.
+        """
+        tensors = self.all_buffers() | dict(zip(self.names[: self.dense_count], self.tensors()))
         return {
             name: tensor
             for name, tensor in tensors.items()
@@ -447,6 +457,7 @@ class FlatModel:
                 "name": name,
                 "shape": list(shape),
                 "is_buffer": index < self.buffer_count,
+                "is_table": index >= self.dense_count,
                 "aliases": aliases.get(name, []),
             }
             for index, (name, shape) in enumerate(zip(self.names, self.shapes))

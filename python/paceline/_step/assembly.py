@@ -4,6 +4,7 @@ from __future__ import annotations
 
 
 from paceline._base.backend import Phase
+from paceline._engines.tables import find_tables
 from paceline._state.components import Components
 from paceline._state.edits import Edits
 from paceline._state.replica import Progress, Replica
@@ -15,7 +16,10 @@ from paceline._step.update_guard import UpdateGuard
 
 def make_replica(setup: Setup, components: Components, progress: Progress, guard: UpdateGuard) -> Replica:
     """Returns the replica of a training's first phase. It shares `progress` with the cursor."""
-    model = FlatModel(components.models, components.optimizers, frozen_models=components.frozen_models())
+    tables = find_tables(components.models, components.optimizers) if setup.settings.policy else set()
+    model = FlatModel(
+        components.models, components.optimizers, frozen_models=components.frozen_models(), tables=tables
+    )
     progress.lacks_checkpoint = setup.lacks_checkpoint
     progress.run_start -= setup.phase.first_step
     schedules = [guard.guard_scheduler(scheduler) for scheduler in components.schedulers]

@@ -107,6 +107,10 @@ class Step:
         return self.has_updated or self._gradients.backward_passes > 0
 
     @property
+    def backward_passes(self) -> int:
+        return self._gradients.backward_passes
+
+    @property
     def needs_earlier_gradients(self) -> bool:
         """Whether an abort would drop gradients that the script has kept."""
         return self.window.start is Start.REPEATABLE and self._gradients.adds_to_earlier_step
@@ -264,7 +268,7 @@ class Step:
         assignment = self.window.assignment
         assert assignment
         if assignment.push:
-            assignment.push(self._pushed_weight())
+            assignment.push(optimizer, self._pushed_weight())
         elif assignment.has_scaler and not self._replica.scales_loss and self._gradients.has_overflow(optimizer):
             self._skip_like_scaler(optimizer)
         elif self._passes_screen():

@@ -1,4 +1,7 @@
-"""Tells a run in lockstep if the parameter server would refuse the script, so that no hint recommends `--sync`."""
+"""Tells a run in lockstep if the parameter server would refuse the script, so that no hint recommends `--sync`.
+
+It also recommends the parameter server for sparse tables.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import torch
 from paceline import _compat
 from paceline._base.backend import Backend, Effect
 from paceline._engines.server_optimizer import ServerOptimizer
+from paceline._engines.tables import find_tables
 from paceline._state.replica import Replica
 from paceline._step.setup import Setup
 from paceline._step.step import Step
@@ -20,24 +24,32 @@ class ServerFit(Watcher):
     def __init__(self, setup: Setup, backend: Backend, replica: Replica) -> None:
         self._setup, self._backend, self._replica = setup, backend, replica
         self._is_checked = False
-        self._calls = 0  # Calls of the optimizer in the open window.
+        # The optimizers that have stepped in the open window, each with the backward passes before its call.
+        self._calls: list[tuple[torch.optim.Optimizer, int]] = []
         self._updated: tuple[int, list[torch.Tensor]] | None = None  # Writes and some weights after the last call.
 
     def begin_window(self, step: Step) -> None:
-        self._calls, self._updated = 0, None
+        self._calls, self._updated = [], None
 
     def after_update(self, step: Step, optimizer: torch.optim.Optimizer) -> None:
         if not self._is_checked and step.may_commit:
             model = self._replica.model
-            self._calls += 1
+            self._calls.append((optimizer, step.backward_passes))
             self._updated = _compat.count_writes(model.parameters), model.sample(2)
 
     def end_window(self, step: Step) -> None:
         if self._is_checked or not (step.counts and step.has_trained):
             return
         self._is_checked = True
-        if not (self._fits_objects() and self._fits_step(step)):
+        fits = self._fits_objects() and self._fits_step(step)
+        if not fits:
             self._backend.report(Effect.NO_SERVERS, "servers", "")
+        if find_tables(self._replica.model.modules, self._replica.optimizers):
+            way_out = "--sync bsp" if fits else "With an optimizer that the servers know, --sync bsp"
+            text = (
+                f"lockstep sends sparse tables whole in each step. {way_out} sends only the rows that a step touches"
+            )
+            self._backend.report(Effect.NOTE, "tables", text)
 
     def _fits_objects(self) -> bool:
         phase, replica = self._setup.phase, self._replica
@@ -50,8 +62,10 @@ class ServerFit(Watcher):
         return True
 
     def _fits_step(self, step: Step) -> bool:
-        """The servers need one `optimizer.step()` for each window, and only they may change the weights."""
+        """The servers need one call of each optimizer after the backward passes. Only they may change the weights."""
         if self._updated is None:
             return step.has_stepped  # A GradScaler has left the call out.
         model, (writes, sample) = self._replica.model, self._updated
-        return self._calls == 1 and writes == _compat.count_writes(model.parameters) and model.still_has(sample)
+        optimizers, backward_passes = map(set, zip(*self._calls))
+        is_one_update = len(optimizers) == len(self._calls) and len(backward_passes) == 1
+        return is_one_update and writes == _compat.count_writes(model.parameters) and model.still_has(sample)
