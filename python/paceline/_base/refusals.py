@@ -1,6 +1,6 @@
 """A refusal is an error of this package that ends a worker's script.
 
-The worker's host shows it once, without a traceback.
+The worker's host shows it without a traceback.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ def install(settings: environment.Settings) -> None:
         from paceline import _worker
 
         _worker.report_refusal(to_agent, text.encode(errors="replace"))
-        if not settings.is_main_now:  # This goes to the worker's log. The news of its end quotes the last line.
-            print(f"{text}\nPaceline has refused the script", file=sys.stderr)
+        if not settings.is_main_now:  # This goes to the worker's log.
+            print(text, file=sys.stderr)
 
     _patches.EXCEPTHOOK.wrap(sys, "excepthook", show)
 
