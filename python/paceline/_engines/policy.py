@@ -7,6 +7,7 @@ whole batches.
 from __future__ import annotations
 
 import base64
+import contextlib
 import dataclasses
 import functools
 import io
@@ -443,7 +444,9 @@ class PolicyBackend:
         self._guard.check()
         self._end_push(seconds)
         # The script finds the new weights after its step, as it does alone.
-        self._await_position(ENDLESS, is_in_step=True)
+        has_counted_step = len(self._update.stepped) > 1 and not is_extra
+        with self._state.between_optimizers() if has_counted_step else contextlib.nullcontext():
+            self._await_position(ENDLESS, is_in_step=True)
         self._replica.next_own_step = self._replica.progress.run_start + self._part(*self._batch).step
 
     def _note_hyperparameters(self, optimizer: Optimizer) -> None:

@@ -59,9 +59,23 @@ class PolicyState:
         packed = self._worker.first_state()
         if packed:
             self._replica.restore(None, packed)
+            # The state may come from `between_optimizers`.
+            for schedule in self._replica.schedules if len(self._replica.optimizers) > 1 else ():
+                schedule.complete_step()
         self._is_sound = True
         self._add_hooks()
         return packed is not None
+
+    @contextlib.contextmanager
+    def between_optimizers(self) -> Iterator[None]:
+        """The script waits in the step of its last optimizer. The earlier ones may have moved their schedulers, and
+        nothing can undo that. So a state of this time counts the step as made.
+        """
+        self._replica.progress.step += 1
+        try:
+            yield
+        finally:
+            self._replica.progress.step -= 1
 
     def give_if_wanted(self) -> None:
         if self.is_wanted:

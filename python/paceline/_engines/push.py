@@ -21,8 +21,10 @@ _Parameters = torch.Tensor | Iterable[torch.Tensor]  # What PyTorch's clipping f
 
 _ROUNDING = 0.01  # Relative error of a norm in bfloat16.
 _CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
-
-_NO_TABLE = "has a sparse gradient, but each step sends it whole. Use nn.Embedding(sparse=True), and SGD, Adagrad or SparseAdam"
+_NO_TABLE = (
+    "has a sparse gradient, but each step sends it whole. "
+    "To send only rows, use nn.Embedding(sparse=True) with SGD, Adagrad or SparseAdam"
+)
 
 
 class Push:

@@ -101,7 +101,8 @@ class ServerOptimizer:
         return [(optimizer, group) for optimizer in self._optimizers for group in optimizer.param_groups]
 
     def _find_groups(self) -> dict[int, int]:
-        names, groups = self._model.names, {}
+        names = self._model.names
+        groups: dict[int, int] = {}
         for number, (_, group) in enumerate(self._all_groups()):
             for index in (self._indices[parameter] for parameter in group["params"] if parameter in self._indices):
                 if groups.setdefault(index, number) != number:

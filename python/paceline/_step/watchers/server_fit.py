@@ -45,10 +45,8 @@ class ServerFit(Watcher):
         if not fits:
             self._backend.report(Effect.NO_SERVERS, "servers", "")
         if find_tables(self._replica.model.modules, self._replica.optimizers):
-            way_out = "--sync bsp" if fits else "With an optimizer that the servers know, --sync bsp"
-            text = (
-                f"lockstep sends sparse tables whole in each step. {way_out} sends only the rows that a step touches"
-            )
+            text = "lockstep sends sparse tables whole in each step"
+            text += ". Use --sync bsp or --sync elastic_bsp, which send only the touched rows" if fits else ""
             self._backend.report(Effect.NOTE, "tables", text)
 
     def _fits_objects(self) -> bool:
