@@ -31,6 +31,7 @@ def run(folder, name, *words, options):
             20,
             "from_accelerate/model.safetensors",
         ),
+        ("recommender.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 360, "recommender.pt"),
         ("with_lightning.py", ["--epochs", 2], ["--sync", "elastic_bsp"], 564, "with_lightning.ckpt"),
         ("lora.py", ["--epochs", 2, "--samples", 160], ["--sync", "bsp"], 20, "lora/adapter_model.safetensors"),
     ],

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import sys
 
 import pytest
 from conftest import BUILD, DEADLINE, ROOT, wait_for
@@ -103,6 +104,27 @@ def test_a_project_without_libtorch_trains_its_own_gradient_on_two_hosts(tmp_pat
     assert load_file(project / "runs/latest/checkpoints/final.safetensors")["parameters"] == pytest.approx(
         [2, -3, 1], abs=0.01
     )
+
+
+def test_the_click_model_sends_and_moves_only_the_rows_of_its_features(tmp_path):
+    prefix, project = tmp_path / "prefix", tmp_path / "clicks"
+    run("cmake", "--install", BUILD, "--prefix", prefix)
+    shutil.copytree(ROOT / "examples/clicks", project)
+    run("cmake", "-G", "Ninja", "-B", "build", f"-DCMAKE_PREFIX_PATH={prefix}", cwd=project)
+    run("cmake", "--build", "build", cwd=project)
+    (project / "clicks.txt").write_text(run(sys.executable, "make_clicks.py", cwd=project))
+
+    def train(*settings):
+        words = ["train", "run.toml", "--json", "--sync", "bsp", "--data", "clicks.txt", *settings]
+        summary = json.loads(run(prefix / "bin/paceline", *words, "--", "build/click_worker", cwd=project))
+        return summary, load_file(project / "runs/latest/checkpoints/final.safetensors")["features"]
+
+    _, initial = train("--set=train.samples=512", "--set=optimizer.lr=1e-30")
+    summary, trained = train()
+    assert summary["test_loss"] < 0.56  # The click rates of the sites alone give 0.59.
+    assert 1200 < (trained != initial).any(axis=1).sum() <= 1220, "the data has 1,220 features"
+    min_rows = 350  # A batch has about 226 users, 144 ads and 20 sites.
+    assert summary["bytes"]["pushed"] < 2 * sum(summary["steps"]) * min_rows * trained[0].nbytes
 
 
 def test_a_project_of_its_own_brings_its_own_policy(tmp_path):
