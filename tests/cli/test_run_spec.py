@@ -31,6 +31,7 @@ LOCKSTEP = {"sync.split_batches": "on", "sync.merge": True, "sync.compression": 
 LOCKSTEP |= {"sync.exchange": "tls"}
 SGD = {"optimizer.momentum": 0.5, "optimizer.nesterov": True, "optimizer.clip_spikes": 2.5, "train.max_steps": 7}
 ADAM = {"optimizer.name": "adamw", "optimizer.beta1": 0.5, "optimizer.beta2": 0.75, "optimizer.eps": 0.125}
+ADAGRAD = {"optimizer.name": "adagrad", "optimizer.lr_decay": 0.5, "optimizer.initial_accumulator_value": 0.25}
 # The command line sets the first five in other ways, a script has no train.epochs, and a code excludes other keys.
 OTHERS = {
     "run.resume",
@@ -64,13 +65,13 @@ def newest_spec(runs):
 
 def test_the_round_trip_covers_every_key(paceline):
     keys = {key["key"] for key in paceline("check", "--keys", "--json").json}
-    assert keys == {*SETTINGS, *SGD, *ADAM, *LOCKSTEP, *OTHERS}
+    assert keys == {*SETTINGS, *SGD, *ADAM, *ADAGRAD, *LOCKSTEP, *OTHERS}
 
 
 @pytest.mark.parametrize(
     "settings",
-    [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), LOCKSTEP],
-    ids=["sgd", "adam", "lockstep"],
+    [SETTINGS | SGD, pytest.param(SETTINGS | ADAM, marks=pytest.mark.full), SETTINGS | ADAGRAD, LOCKSTEP],
+    ids=["sgd", "adam", "adagrad", "lockstep"],
 )
 def test_a_resumed_script_keeps_every_key_but_the_paths(paceline, tmp_path, settings):
     (tmp_path / "train.sh").write_text("exit 1")

@@ -3,7 +3,7 @@
 //   optim_reference INPUT OUTPUT
 //
 // INPUT: one line of text, then float32 in the machine's order.
-//   name momentum nesterov(0, 1) weight_decay beta1 beta2 eps size steps
+//   name momentum nesterov(0, 1) weight_decay beta1 beta2 eps lr_decay accumulator size steps
 //   parameters [size], rates [steps], gradients [steps, size]
 // OUTPUT: the parameters after each step, float32 [steps, size].
 
@@ -30,7 +30,8 @@ int run(std::istream& in, std::ostream& out) {
   std::size_t size = 0;
   std::size_t steps = 0;
   in >> config.name >> config.momentum >> config.nesterov >> config.weight_decay >> config.beta1 >>
-      config.beta2 >> config.eps >> size >> steps;
+      config.beta2 >> config.eps >> config.lr_decay >> config.initial_accumulator_value >> size >>
+      steps;
   in.get();  // the line's end
   auto parameters = read_floats(in, size);
   const auto rates = read_floats(in, steps);

@@ -38,6 +38,10 @@ COMBINATIONS = {
     "adamw": dict(name="adamw", weight_decay=0.01),
     "adamw_no_decay": dict(name="adamw"),
     "adamw_strong_decay": dict(name="adamw", weight_decay=0.5, beta1=0.8, beta2=0.95, eps=1e-6),
+    "adagrad": dict(name="adagrad"),
+    "adagrad_options": dict(name="adagrad", weight_decay=0.05, eps=1e-3, lr_decay=0.02, accumulator=0.1),
+    "sparse_adam": dict(name="sparse_adam"),
+    "sparse_adam_betas": dict(name="sparse_adam", beta1=0.5, beta2=0.9, eps=1e-3),
 }
 
 
@@ -55,7 +59,7 @@ def paceline(folder, config, parameters, rates, gradients):
     head = (
         f"{config['name']} {config.get('momentum', 0)} {int(config.get('nesterov', False))} "
         f"{config.get('weight_decay', 0)} {config.get('beta1', 0.9)} {config.get('beta2', 0.999)} "
-        f"{config.get('eps', 1e-8)} {SIZE} {STEPS}\n"
+        f"{config.get('eps', 1e-8)} {config.get('lr_decay', 0)} {config.get('accumulator', 0)} {SIZE} {STEPS}\n"
     )
     given, answer = folder / "given", folder / "answer"
     given.write_bytes(head.encode() + parameters.tobytes() + rates.tobytes() + gradients.tobytes())
@@ -74,6 +78,13 @@ def pytorch(config, parameters, rates, gradients):
             nesterov=config.get("nesterov", False),
             weight_decay=decay,
         )
+    elif config["name"] == "adagrad":
+        rule = torch.optim.Adagrad(
+            [weights], 1.0, config.get("lr_decay", 0), decay, config.get("accumulator", 0), config.get("eps", 1e-8)
+        )
+    elif config["name"] == "sparse_adam":
+        betas = config.get("beta1", 0.9), config.get("beta2", 0.999)
+        rule = torch.optim.SparseAdam([weights], 1.0, betas, config.get("eps", 1e-8))
     else:
         rule = {"adam": torch.optim.Adam, "adamw": torch.optim.AdamW}[config["name"]](
             [weights],
@@ -85,7 +96,8 @@ def pytorch(config, parameters, rates, gradients):
     trajectory = np.empty_like(gradients)
     for step in range(STEPS):
         rule.param_groups[0]["lr"] = float(rates[step])
-        weights.grad = torch.from_numpy(gradients[step].copy())
+        gradient = torch.from_numpy(gradients[step].copy())
+        weights.grad = gradient.to_sparse() if config["name"] == "sparse_adam" else gradient
         rule.step()
         trajectory[step] = weights.detach().numpy()
     return trajectory

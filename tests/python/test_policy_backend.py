@@ -249,10 +249,10 @@ def test_the_servers_clip_whichever_name_the_script_uses(monkeypatch, clip, limi
 @pytest.mark.parametrize(
     "make, sentence",
     [
-        (lambda model: [torch.optim.Adagrad(model.parameters())], "and not Adagrad"),
+        (lambda model: [torch.optim.RMSprop(model.parameters())], "and not RMSprop"),
         (lambda model: [torch.optim.Adam(model.parameters(), amsgrad=True)], "and not Adam with amsgrad"),
         (lambda model: [torch.optim.Adam([model.weight])], "does not train bias"),
-        (lambda model: [torch.optim.Adam([parameter]) for parameter in model.parameters()], "one optimizer, not 2"),
+        (lambda model: [torch.optim.Adam(model.parameters()) for _ in range(2)], "weight has two"),
     ],
 )
 def test_what_the_servers_cannot_apply_is_refused(make, sentence):

@@ -239,10 +239,11 @@ def test_a_sparse_gradient_keeps_its_rows_of_zeros_or_the_run_says_so(last, is_l
     "optimizer, after_step, fits",
     [
         (torch.optim.SGD, lambda table: None, True),
-        (torch.optim.SparseAdam, lambda table: None, False),
+        (torch.optim.SparseAdam, lambda table: None, True),
+        (functools.partial(torch.optim.SGD, momentum=0.9), lambda table: None, False),
         (torch.optim.SGD, lambda table: table.weight.data.clamp_(max=0.5), False),
     ],
-    ids=["SGD", "another optimizer", "clamped weights"],
+    ids=["SGD", "SparseAdam", "momentum", "clamped weights"],
 )
 def test_the_run_learns_whether_the_servers_would_refuse_the_script(optimizer, after_step, fits):
     (run := FakeRun(lambda _: [1, 1])).train(

@@ -19,7 +19,7 @@ def guarded(dtype=torch.float32, report=None):
         out.view(-1).copy_(sent[offset : offset + out.numel()])
         return True
 
-    guard = WeightGuard(flat, read, report)
+    guard = WeightGuard(flat, [], read, report)
     guard.note_pull()
     model[0].running_mean += 1  # The changes of buffers reach the servers.
     return model[1].weight, guard
