@@ -1,4 +1,4 @@
-"""Draws the README's chart: one panel of speed-ups for each row, all on the same scale."""
+"""Draws the README's chart: one panel of speed-ups for each charted row, all on the same scale."""
 
 import pathlib
 
@@ -31,7 +31,7 @@ def charted(row: Row, results: Results) -> dict[str, Cell]:
 
 def draw(results: Results, theme: str, path: pathlib.Path) -> None:
     text = live.THEMES[theme][0]
-    rows = [row._replace(methods=charted(row, results)) for row in ROWS.values()]
+    rows = [row._replace(methods=charted(row, results)) for row in ROWS.values() if row.is_charted]
     longest = max((results.time_ratio(cell) for cell in cells_of(rows) if not results.missing_for(cell)), default=1)
     heights = [max(len(row.methods) for row in rows[first : first + 2]) for first in range(0, len(rows), 2)]
     with matplotlib.rc_context({"text.color": text, "ytick.color": text, "svg.hashsalt": "paceline", "font.size": 10}):

@@ -84,7 +84,7 @@ def wait_for_start(args: argparse.Namespace) -> float:
 
 def part_of(texts: torch.Tensor, shares: list[int], rank: int) -> DataLoader:
     """Returns a loader of one rank's share of each global batch."""
-    part = texts.unflatten(0, (-1, BATCH)).split(shares, dim=1)[rank]
+    part = texts.unflatten(0, (-1, sum(shares))).split(shares, dim=1)[rank]
     return DataLoader(TensorDataset(part.flatten(0, 1)), shares[rank])
 
 

@@ -24,6 +24,8 @@ OPTIONAL_COLUMNS = {
     "max staleness": lambda updates: f"{updates:.0f}",
     "pushed": lambda size: f"{size / 1e6:.0f} MB",
     "pulled": lambda size: f"{size / 1e6:.0f} MB",
+    "sent per step": lambda size: f"{size / 1e6:.2f} MB",
+    "sent in total": lambda size: f"{size / 1e6:.0f} MB",
     "data per host": lambda size: f"{size / 1e6:.0f} MB",
 }
 
@@ -83,7 +85,7 @@ def tables(results: Results) -> str:
 def table(row: Row, results: Results) -> str:
     cells: dict[str, Cell] = {}
     for job in row.jobs:
-        cells |= {"script, one machine" if job.alone.script else "one machine": job.alone} | job.methods
+        cells |= {"script, one machine" if cells else "one machine": job.alone} | job.methods
     fields = [field for field in OPTIONAL_COLUMNS if any(results.values(cell, field) for cell in cells.values())]
     lines = [
         [
