@@ -60,6 +60,7 @@ nav:
       - tutorial/fine-tune.md
       - how-to/pytorch.md
       - how-to/private-data.md
+      - how-to/sparse-embeddings.md
       - how-to/examples.md
       - Applications: how-to/applications.md
       - how-to/two-gpus.md
