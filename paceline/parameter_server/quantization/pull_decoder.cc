@@ -39,7 +39,6 @@ Payload PullDecoder::decode(std::uint32_t server, const protocol::Parameters& he
   shard.server_process = format.server_process;
   shard.number = format.view;
   shard.view = view;
-  shard.exact = slice(payload, 0, exact_size);
   return view;
 }
 
@@ -60,6 +59,12 @@ Payload PullDecoder::next_view(const Shard& shard, const protocol::PullFormat& f
     base = floats(view);
   }
   return view;
+}
+
+void PullDecoder::keep_exact(std::uint32_t server, const protocol::PullFormat& format,
+                             const Payload& payload) {
+  Shard& shard = shards_[server];
+  shard.exact = slice(payload, 0, format.view != 0 && format.has_exact ? shard.plain_size : 0);
 }
 
 std::vector<Payload> PullDecoder::take_exact() {

@@ -21,7 +21,9 @@ class PullDecoder {
   // Returns the dense float32 weights for the step, or null. Call it also for a cancelled step,
   // because the next difference builds on its view.
   Payload decode(std::uint32_t server, const protocol::Parameters& head, const Payload& payload);
-  // Returns the exact shards that came beside the last views, or nothing if one is missing.
+  // The next step uses this pull, which decode() has taken. A later pull may arrive before then.
+  void keep_exact(std::uint32_t server, const protocol::PullFormat& format, const Payload& payload);
+  // Returns the exact shards that came beside the step's views, or nothing if one is missing.
   std::vector<Payload> take_exact();
 
   // Moves the counts of pulled bytes since the last call into the report.

@@ -215,6 +215,7 @@ void Worker::from_server(std::uint32_t server, const protocol::Parameters& head,
   // A repetition may have a later version than the dense values that wait for the step.
   if (stay_->shards.has_parameters(server) || !tables_.take(server, head, rows)) return;
   if (head.step != stay_->steps.next_step() || !stay_->shards.take(server, head, weights)) return;
+  stay_->pulls.keep_exact(server, head.format, dense);
   backoff_.reset(out_.now());
   compute_next();
   leave_if_drained();

@@ -336,6 +336,23 @@ TEST_F(WorkerTest, ABatchThatFailsIsPushedWithoutSamplesAndAnErrorEndsIt) {
   EXPECT_THAT(sent<protocol::Failed>(ended)[0].why, HasSubstr("out of memory"));
 }
 
+// The cached model has these values, under the version of the step.
+TEST_F(WorkerTest, AStepHasTheExactValuesOfItsOwnPullEvenIfALaterOneHasArrived) {
+  welcome(1);
+  servers_up();
+  for (const Step s : {0U, 1U}) {
+    const protocol::Parameters head{
+        .incarnation = 1,
+        .step = s,
+        .version = s,
+        .format = {.has_exact = true, .compression = {Compression::Int8}, .view = s + 1}};
+    for (const std::uint32_t server : {0U, 1U})
+      step(from(server_node(server), head, payload_of({static_cast<float>(s), 7})));
+  }
+  const Compute compute = all_of<Compute>(lease(0)).at(0);
+  EXPECT_THAT(floats(compute.exact_parameters.at(1)), ElementsAre(0));
+}
+
 // ---- a kind of push that servers may want more of ----
 
 class AskedEncoder final : public GradientEncoder {
