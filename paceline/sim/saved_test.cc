@@ -27,7 +27,7 @@ TEST(SavedRuns, RepeatTheDrawnRun) {
   for (std::uint64_t seed = 1; seed <= 12; ++seed) {
     for (const SavedRun& drawn :
          {SavedRun{.ps = draw_scenario(seed)}, SavedRun{.ps = draw_hosts(seed)},
-          SavedRun{.lockstep = lockstep::draw_setup(seed)},
+          SavedRun{.ps = draw_tables(seed)}, SavedRun{.lockstep = lockstep::draw_setup(seed)},
           SavedRun{.lockstep = lockstep::draw_hosts(seed)}}) {
       const std::string text = to_text(drawn);
       EXPECT_TRUE(run(parse_saved_run(text).value()) == run(drawn)) << text;

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <span>
 #include <string>
@@ -52,6 +53,8 @@ struct SimResult {
   std::uint64_t link_breaks = 0;
   std::uint64_t torn_checkpoints = 0;
   std::uint64_t regroupings = 0;  // Changes of the groups while a checked run trains.
+  // Counts of the paths that a checked run with tables has taken, such as "partial pulls".
+  std::map<std::string, std::uint64_t> table_paths;
   bool operator==(const SimResult&) const = default;
 };
 

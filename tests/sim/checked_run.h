@@ -12,9 +12,9 @@ SimResult run(TestScenario scenario, const SimOptions& options = {});
 
 // An unchecked run would ignore the fields of a TestScenario in silence.
 inline SimResult simulate(const TestScenario& scenario, const SimOptions& options = {}) {
-  PACELINE_CHECK(scenario.tensors.empty() && !scenario.script && scenario.hosts.empty() &&
-                     scenario.faults.empty() && scenario.host_faults.empty() &&
-                     !scenario.bad_worker,
+  PACELINE_CHECK(scenario.tensors.empty() && scenario.tables.empty() && !scenario.script &&
+                     scenario.hosts.empty() && scenario.faults.empty() &&
+                     scenario.host_faults.empty() && !scenario.bad_worker,
                  "only run() carries out this scenario");
   return simulate(Scenario(scenario), options);
 }

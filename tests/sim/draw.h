@@ -31,6 +31,8 @@ TestScenario draw_stalls(std::uint64_t seed);
 // good. The speeds are unequal, and change. Each eighth run is a long one on a shared disk, which
 // must reach a good pace.
 TestScenario draw_partitioned(std::uint64_t seed);
+// Draws one of the runs above, and gives its model tables and an optimizer that can train them.
+TestScenario draw_tables(std::uint64_t seed);
 // Adds such hosts and faults to a scenario, and sets its number of workers and its timeouts. The
 // faults begin within `length`.
 void add_hosts(TestScenario& scenario, Duration length);

@@ -37,7 +37,7 @@ PACELINE_ENUM(HostFault::Kind, SwitchOff, Pause, Leave, Remove, Save, Reboot)
 PACELINE_STRUCT(WorkerId, value)
 PACELINE_STRUCT(NodeId, role, index)
 PACELINE_STRUCT(TensorShape, rows, columns)
-PACELINE_STRUCT(optim::OptimizerConfig, name, momentum, nesterov, weight_decay)
+PACELINE_STRUCT(optim::OptimizerConfig, name, momentum, nesterov, weight_decay, lr_decay)
 PACELINE_STRUCT(optim::Schedule, name, warmup)
 PACELINE_STRUCT(core::Timeouts, silence, hang, server, workers, save, start, rejoin)
 PACELINE_STRUCT(core::QuorumOptions, machines, timeout)
@@ -71,7 +71,7 @@ PACELINE_STRUCT(BadWorker, worker, from, steps, factor, hits_payloads)
 PACELINE_STRUCT(ScriptOptions, reads_ahead, timeout, epochs, max_steps, breaks_after, optimizer, lr,
                 positions)
 PACELINE_STRUCT(Balance, step, max_regroupings)
-PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, dataset_size,
+PACELINE_STRUCT(TestScenario, seed, policy, run, parameter_count, tensors, tables, dataset_size,
                 partition_sizes, script, speeds, step_floor, evaluation, retry, give_up,
                 start_within, start_at, hosts, host_cuts, host_faults, agent_faults, agent, network,
                 cuts, faults, bad_worker, calm_from, reports_deaths, torn, may_fail, longest_step,

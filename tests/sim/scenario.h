@@ -88,6 +88,7 @@ struct Balance {
 // A scenario with the parts that only a checked run (checked_run.h) carries out.
 struct TestScenario : Scenario {
   std::vector<TensorShape> tensors;     // Without tensors, the model is one vector.
+  std::vector<TensorShape> tables;      // They follow the tensors, and count in `parameter_count`.
   std::optional<ScriptOptions> script;  // Set by run_as_script().
   std::vector<Fault> faults;
   std::vector<HostFault> host_faults;

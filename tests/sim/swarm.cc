@@ -9,6 +9,7 @@
 //   paceline-swarm --freezes --seeds 1-2000     freezes as many hosts as a gradient code tolerates
 //   paceline-swarm --stalls --seeds 1-2000      freezes hosts under dssp and elastic_bsp
 //   paceline-swarm --partitions --seeds 1-2000  gives each host only some partitions of the data
+//   paceline-swarm --tables --seeds 1-2000      trains models with sparse tables
 //   paceline-swarm --rough --seeds 1-20000      runs lockstep with stalls, deaths and joins
 //   paceline-swarm --fleets --seeds 1-1000      times heterogeneous hosts (lockstep/fleet.h)
 //   paceline-swarm --long-fleets --seeds 1-200  compares long runs with the best fixed plan
@@ -21,6 +22,7 @@
 #include <filesystem>
 #include <fstream>
 #include <iterator>
+#include <map>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -55,7 +57,8 @@ std::optional<Arguments> parse(const std::vector<std::string_view>& words) {
       arguments.verbose = true;
     } else if (words[i] == "--lockstep" || words[i] == "--hosts" || words[i] == "--rough" ||
                words[i] == "--fleets" || words[i] == "--long-fleets" || words[i] == "--reboots" ||
-               words[i] == "--freezes" || words[i] == "--stalls" || words[i] == "--partitions") {
+               words[i] == "--freezes" || words[i] == "--stalls" || words[i] == "--partitions" ||
+               words[i] == "--tables") {
       arguments.kind = words[i];
     } else if (words[i] == "--save") {
       arguments.saves = true;
@@ -100,6 +103,7 @@ struct Sum {
   std::uint64_t replayed_steps = 0;
   std::uint64_t regroupings = 0;
   std::uint64_t events = 0;
+  std::map<std::string, std::uint64_t> table_paths;
   lockstep::FleetCheck fleets;
 };
 
@@ -122,6 +126,7 @@ void run_one(SavedRun saved, const std::string& how, const Arguments& arguments,
   if (arguments.prints_hashes) std::puts(cat(how, ": ", sha256_hex(join(result.log))).c_str());
   sum.events += result.events;
   sum.regroupings += result.regroupings;
+  for (const auto& [path, count] : result.table_paths) sum.table_paths[path] += count;
   sum.forked += result.is_forked;
   for (const core::WorkerStats& worker : result.stats.workers) {
     sum.stalls += worker.late.stalls;
@@ -149,6 +154,7 @@ SavedRun draw(const Arguments& arguments, std::uint64_t seed) {
   if (arguments.kind == "--freezes") return {.ps = draw_freezes(seed)};
   if (arguments.kind == "--stalls") return {.ps = draw_stalls(seed)};
   if (arguments.kind == "--partitions") return {.ps = draw_partitioned(seed)};
+  if (arguments.kind == "--tables") return {.ps = draw_tables(seed)};
   if (arguments.kind == "--fleets") return {.lockstep = lockstep::draw_fleet(seed)};
   if (arguments.kind == "--long-fleets") return {.lockstep = lockstep::draw_long_fleet(seed)};
   if (arguments.kind == "--rough") return {.lockstep = lockstep::draw_rough(seed)};
@@ -203,6 +209,7 @@ int swarm(const Arguments& arguments) {
                   " thousand events/s, ", fixed(took.count(), 1), " s")
                   .c_str());
   if (arguments.kind == "--partitions") std::puts(cat(sum->regroupings, " regroupings").c_str());
+  for (const auto& [path, count] : sum->table_paths) std::puts(cat(count, " ", path).c_str());
   if (arguments.kind == "--fleets") {
     constexpr std::uint64_t kFleetsForAMedian = 500;
     std::puts(sum->fleets.summary().c_str());
@@ -220,7 +227,7 @@ int main(int argc, char** argv) {
     std::fprintf(stderr,
                  "usage: paceline-swarm "
                  "[FILE|FOLDER|--lockstep|--hosts|--reboots|--freezes|--stalls|--rough|--fleets|"
-                 "--long-fleets|--partitions] "
+                 "--long-fleets|--partitions|--tables] "
                  "[--seeds FIRST-LAST | --seed SEED [--save] | --saved] [--verbose] [--hashes]\n");
     return 2;
   }

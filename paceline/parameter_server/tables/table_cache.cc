@@ -66,7 +66,11 @@ bool TableCache::take(std::uint32_t server, const protocol::Parameters& head, Pa
 
   const bool is_whole = has_all_rows(queue.parts, *section);
   const std::size_t table_floats = queue.shard.count - queue.parts.front().first;
-  if (is_whole || queue.bytes > kQueueOverTables * table_floats * sizeof(float) + kPullOverhead) {
+  const bool is_full =
+      queue.bytes > kQueueOverTables * table_floats * sizeof(float) + kPullOverhead;
+  if (is_whole || is_full) {
+    if (!is_whole)
+      out_.log(Level::Debug, cat("drops the queued rows of ", to_string(server_node(server))));
     queue.pulls.clear();
     queue.bytes = 0;
   }

@@ -33,7 +33,8 @@ const core::ps::Server& server_of(const TestProcess& process) {
 
 }  // namespace
 
-CheckedCode::CheckedCode(const protocol::Coding& coding) : ranks(coding.ranks) {
+CheckedCode::CheckedCode(const protocol::Coding& coding)
+    : ranks(coding.ranks), has_plain_pushes(coding.has_plain_pushes) {
   auto code = coding.partitions.empty()
                   ? coding::make_run_code(coding.spec, coding.workers, coding.seed)
                   : coding::make_run_code(coding.spec, coding.partitions);
@@ -262,8 +263,10 @@ std::string Audit::see_compute(Pid pid, const core::Compute& compute, bool had_l
   processes_[pid].progressed = world_.now();
   if (hosts_.is_forked()) return {};
   // Shards may serve different versions after a loss, or if messages overtake each other.
-  const bool may_be_torn = had_losses || !scenario_.hosts.empty() ||
-                           scenario_.network.reordering.of > 0 || !scenario_.cuts.empty();
+  // A worker that lacks the base of its rows gets them again, perhaps at a later version.
+  const bool may_be_torn = tables().has_missed_base(pid) || had_losses ||
+                           !scenario_.hosts.empty() || scenario_.network.reordering.of > 0 ||
+                           !scenario_.cuts.empty();
   return updates_.computes({processes_[pid].node.index}, compute, may_be_torn);
 }
 

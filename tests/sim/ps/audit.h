@@ -70,6 +70,7 @@ class Audit {
                              std::optional<Time> ended);
   std::string check_end(const core::ps::Coordinator& coordinator, const SimResult& result) const;
   std::uint64_t final_hash();
+  TableChecker& tables() { return updates_.tables(); }
   std::size_t regroupings() const { return balance_.regroupings(); }
 
  private:

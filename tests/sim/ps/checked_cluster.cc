@@ -42,10 +42,11 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     if (run_events()) {
       if (!ended_) fail(kNoEnd);
       test_.may_fail = test_.may_fail || host_checker_.may_end_early() || is_main_lost_too_late();
-      if (result_.failure.empty()) fail(audit_.check_end(coordinator(), result_));
+      if (result_.failure.empty() && !is_stranded_) fail(audit_.check_end(coordinator(), result_));
     }
     sum_up_run();
     result_.regroupings = audit_.regroupings();
+    result_.table_paths = audit_.tables().paths();
     result_.hash = audit_.final_hash();
   }
 
@@ -61,6 +62,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     fail(audit_.check_progress(coordinator(), coordinator_pid_, ended_));
     if (test_.longest_step) check_pace(coordinator().stats());
     if (!ended_ && has_lost_a_partition()) test_.may_fail = true;
+    if (ended_ && is_alive(coordinator_pid_) && has_lost_a_partition()) is_stranded_ = true;
   }
 
   bool has_lost_a_partition() const {
@@ -276,6 +278,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void on_output(Pid pid, core::Output& output) override {
     TestProcess& process = processes_[pid];
+    audit_.tables().see_output(pid, output);
     if (auto* send = std::get_if<core::Send>(&output)) {
       fail(audit_.see_send(pid, *send));
       if (is_bad_now(pid) && test_.bad_worker->hits_payloads) overwrite_payload(*send);
@@ -285,6 +288,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
       }
     } else if (const auto* compute = std::get_if<core::Compute>(&output)) {
       restores_.see_compute(pid, *compute);
+      fail(audit_.tables().computes(pid, *compute));
       fail(audit_.see_compute(pid, *compute, network_.lost() + network_.breaks() > 0));
     } else if (const auto* record = std::get_if<core::Record>(&output)) {
       if (is_decision(pid, *record)) see_decision(record->line);
@@ -337,6 +341,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
     scaled_.set_factor(is_scaled ? test_.bad_worker->factor : 1);
     core::GradientComputed computed = Cluster::compute_gradient(pid);
     check_holdings(pid, scaled_.take_samples(), computed.error);
+    fail(audit_.tables().computed(pid));
     if (!computed.parts.empty()) process.made = computed;
     return computed;
   }
@@ -344,7 +349,8 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   // ---- scripts
 
   std::unique_ptr<core::ps::Trainer> make_trainer(Pid pid) override {
-    return std::make_unique<ClippingTrainer>(make_model_or_script(pid), test_.max_norm);
+    return audit_.tables().watch(
+        pid, std::make_unique<ClippingTrainer>(make_model_or_script(pid), test_.max_norm));
   }
 
   std::unique_ptr<core::ps::Trainer> make_model_or_script(Pid pid) {
@@ -413,6 +419,9 @@ class CheckedCluster final : CheckedHosts<Cluster> {
   std::vector<const Fault*> waiting_faults_;  // They wait for a step of their worker.
   Audit audit_;
   RestoreChecker restores_{test_, topology_, hosts_, host_checker_};
+  // A master that was cut off has ended the run alone. The other hosts go on without its
+  // partitions, so the last coordinator does not belong to the run's exit code.
+  bool is_stranded_ = false;
   Version version_ = 0;  // The highest one so far.
   Time stepped_{};       // Time of that update.
 };
@@ -422,10 +431,13 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 SimResult run(TestScenario scenario, const SimOptions& options) {
   scenario.agent.is_script = scenario.script.has_value();
   scenario.run.servers = std::max(scenario.run.servers, scenario.agent.server_hosts);
-  Quadratic quadratic(scenario.parameter_count);
+  std::uint64_t dense_floats = scenario.parameter_count;
+  for (const TensorShape& table : scenario.tables) dense_floats -= table.size();
+  Quadratic quadratic(dense_floats);
   LayeredQuadratic layered(scenario.tensors);
-  core::GradientSource& builtin =
+  core::GradientSource& dense =
       scenario.tensors.empty() ? static_cast<core::GradientSource&>(quadratic) : layered;
+  TableQuadratic builtin(dense, scenario.tables);
   core::GradientSource& source = options.source != nullptr ? *options.source : builtin;
   ScaledSource scaled(source);
   SimResult result;

@@ -15,6 +15,7 @@
 #include "paceline/core/io.h"
 #include "paceline/parameter_server/decision_json.h"
 #include "paceline/parameter_server/server/server.h"
+#include "tests/sim/ps/table_checker.h"
 #include "tests/sim/ps/view_checker.h"
 #include "tests/sim/scenario.h"
 
@@ -30,6 +31,7 @@ struct CheckedCode {
 
   std::unique_ptr<coding::GradientCode> linear;
   std::vector<WorkerId> ranks;  // The worker in each slot of the code. If empty, rank i has slot i.
+  bool has_plain_pushes;        // See protocol::Coding.
 };
 
 // Checks invariant 1: the policy releases workers and applies pushes as its definition says.
@@ -122,6 +124,7 @@ class UpdateChecker {
   std::string at_end(const core::RunStats& stats, const std::vector<float>& parameters) const;
 
   const std::set<PushId>& dropped() const { return dropped_; }
+  TableChecker& tables() { return tables_; }
 
  private:
   struct Step {
@@ -130,7 +133,7 @@ class UpdateChecker {
     Version version = 0;                 // Newest version at its lease.
     std::uint64_t samples = 0;           // sample count in the push
     std::uint64_t taken = 0;             // samples used, including failed ones
-    std::vector<Payload> gradient;       // One part for each server.
+    std::vector<Payload> gradient;       // The dense values, in one part for each server.
     std::vector<bool> arrived;
     bool is_told = false;    // The policy has heard of its push.
     Version applied_in = 0;  // version that the step made; 0: none
@@ -185,17 +188,23 @@ class UpdateChecker {
   bool has_rate(const protocol::Update& update, double usual) const;
   std::string check_part(const protocol::Update& update) const;
   std::string check_rate(const protocol::Update& update) const;
+  bool decodes() const { return code_ && !code_->has_plain_pushes; }
+  void average(const protocol::Update& update, std::vector<float>& mean,
+               std::vector<bool>& moves) const;
   std::string decode(const protocol::Update& update, std::vector<float>& mean);
   std::string check_groups(const protocol::Update& update) const;
   std::string check_sum(const protocol::Update& update, std::vector<float>& mean);
   std::string adopt(const core::ps::Server& server, std::uint32_t index, Moment& moment);
   std::string clip(const protocol::Update& update, std::vector<float>& mean) const;
-  void move(const std::vector<float>& mean, const protocol::Update& update);
+  void move(const std::vector<float>& mean, const std::vector<bool>& moves,
+            const protocol::Update& update);
   std::span<const float> shard_of(const std::vector<float>& parameters, std::uint32_t server) const;
+  std::span<const float> dense_of(const std::vector<float>& parameters, std::uint32_t server) const;
   std::vector<ShardPart> parts_of(std::uint32_t server) const;
 
   const TestScenario& scenario_;
   core::GradientSource& source_;
+  TableChecker tables_;
   bool is_calm_;  // No worker has been lost so far.
   std::shared_ptr<const CheckedCode> code_;
   // The checker does not decode sketches. It compares the result within a tolerance, and then

@@ -400,8 +400,10 @@ std::string describe(const TestScenario& scenario) {
              run.batch_size, ", loss ", scenario.network.loss.of, " %, duplication ",
              scenario.network.duplication.of, " %, reordering ", scenario.network.reordering.of,
              " %, ", scenario.cuts.size(), " cuts, ", scenario.faults.size(), " faults",
-             describe_hosts(scenario), scenario.bad_worker ? ", a bad worker" : "",
-             scenario.max_norm > 0 ? ", clipping" : "", scenario.may_fail ? ", may fail" : "");
+             describe_hosts(scenario),
+             scenario.tables.empty() ? "" : cat(", ", scenario.tables.size(), " tables"),
+             scenario.bad_worker ? ", a bad worker" : "", scenario.max_norm > 0 ? ", clipping" : "",
+             scenario.may_fail ? ", may fail" : "");
 }
 
 }  // namespace paceline::sim

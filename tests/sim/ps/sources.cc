@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <numeric>
 
+#include "paceline/base/random.h"
 #include "paceline/base/text.h"
 
 namespace paceline::sim {
@@ -55,12 +56,57 @@ Result<core::GradientResult> LayeredQuadratic::gradient(const core::GradientTask
   return result;
 }
 
+std::vector<Tensor> TableQuadratic::tensors() const {
+  std::vector<Tensor> tensors;
+  if (dense_.parameter_count() > 0) tensors = dense_.tensors();
+  for (const TensorShape& shape : tables_) {
+    tensors.push_back(
+        {cat("table", tensors.size()), {shape.rows, shape.columns}, TensorKind::Table});
+  }
+  return tensors;
+}
+
+void TableQuadratic::initial_parameters(std::span<float> parameters) {
+  dense_.initial_parameters(parameters.first(dense_.parameter_count()));
+  for (std::size_t i = dense_.parameter_count(); i < parameters.size(); ++i)
+    parameters[i] = 3 + Quadratic::target(0, i);
+}
+
+Result<core::GradientResult> TableQuadratic::gradient(const core::GradientTask& task) {
+  const auto count = static_cast<float>(task.samples.size());
+  for (const std::uint64_t sample : task.samples) {
+    Rng rng(sample);
+    for (std::size_t t = 0; t < task.tables.size(); ++t) {
+      for (std::uint64_t n = t == 0 ? 1 + rng.below(2) : rng.below(3); n > 0; --n) {
+        const auto row = static_cast<std::uint32_t>(rng.below(task.tables[t].rows));
+        const bool is_zero = n == 2 && rng.chance(1, 4);
+        std::vector<float> values;
+        for (const float w : task.tables[t].row(row))
+          values.push_back(is_zero ? 0 : (w - Quadratic::target(sample, values.size())) / count);
+        if (const Status ok = task.table_gradients[t].add(row, values); !ok)
+          return fail(ok.error());
+      }
+    }
+  }
+  return dense_.gradient(task);
+}
+
 Result<core::GradientResult> ScaledSource::gradient(const core::GradientTask& task) {
   samples_.insert(samples_.end(), task.samples.begin(), task.samples.end());
   auto result = source_.gradient(task);
   if (!result || factor_ == 1) return result;
   for (const std::span<float> shard : task.gradient) {
     for (float& value : shard) value *= factor_;
+  }
+  for (std::size_t t = 0; t < task.tables.size(); ++t) {
+    core::RowGradient& scaled = task.table_gradients[t];
+    const core::RowGradient rows = std::exchange(scaled, core::RowGradient(task.tables[t]));
+    std::vector<float> values(task.tables[t].columns);
+    auto next = rows.values().begin();
+    for (const std::uint32_t row : rows.numbers()) {
+      for (float& value : values) value = factor_ * *next++;
+      if (const Status ok = scaled.add(row, values); !ok) return fail(ok.error());
+    }
   }
   result->is_finite.reset();
   return result;

@@ -26,6 +26,23 @@ class LayeredQuadratic final : public core::GradientSource {
   Quadratic vectors_;
 };
 
+// Adds tables to a dense model, which may be empty. A sample pulls up to two rows of each table
+// towards its targets. Some samples touch a row with a gradient of 0.
+class TableQuadratic final : public core::GradientSource {
+ public:
+  // `dense` outlives this source.
+  TableQuadratic(core::GradientSource& dense, std::vector<TensorShape> tables)
+      : dense_(dense), tables_(std::move(tables)) {}
+  std::uint64_t parameter_count() const override { return float_count(tensors()); }
+  std::vector<Tensor> tensors() const override;
+  void initial_parameters(std::span<float> parameters) override;
+  Result<core::GradientResult> gradient(const core::GradientTask& task) override;
+
+ private:
+  core::GradientSource& dense_;
+  std::vector<TensorShape> tables_;
+};
+
 // Multiplies the gradients of another source, as a bad GPU might.
 class ScaledSource final : public core::GradientSource {
  public:

@@ -38,6 +38,7 @@ UpdateChecker::UpdateChecker(const TestScenario& scenario, core::GradientSource&
                              std::shared_ptr<const CheckedCode> code)
     : scenario_(scenario),
       source_(source),
+      tables_(source.tensors()),
       is_calm_(scenario.is_calm()),
       code_(std::move(code)),
       parameters_(scenario.parameter_count),
@@ -58,13 +59,19 @@ void UpdateChecker::cut_shards() {
   // With too many servers the run makes no update, and asks for fewer.
   const bool cuts_between = is_low_rank_ && source_.tensors().size() >= servers;
   cuts_ = cuts_between ? core::ps::cut_between(source_.tensors(), servers)
-                       : core::ps::cut_anywhere(scenario_.parameter_count, servers);
+                       : core::ps::cut_between_rows(source_.tensors(), servers);
   decided_.assign(servers, 0);
 }
 
 std::span<const float> UpdateChecker::shard_of(const std::vector<float>& parameters,
                                                std::uint32_t server) const {
   return std::span(parameters).subspan(cuts_[server], cuts_[server + 1] - cuts_[server]);
+}
+
+std::span<const float> UpdateChecker::dense_of(const std::vector<float>& parameters,
+                                               std::uint32_t server) const {
+  const std::uint64_t end = std::clamp(tables_.dense_count(), cuts_[server], cuts_[server + 1]);
+  return shard_of(parameters, server).first(end - cuts_[server]);
 }
 
 std::vector<ShardPart> UpdateChecker::parts_of(std::uint32_t server) const {
@@ -161,7 +168,10 @@ std::string UpdateChecker::take_superstep(const PushId& push, const protocol::Le
       step.superstep.count = std::min(step.superstep.count, ranges.front().count);
   }
   const bool is_same = ranges == std::vector{step.superstep};
-  if (is_same && lease.batch == batch && lease.partitions == partitions) return {};
+  // A plain push has one gradient for all samples of its group.
+  const std::uint32_t batches = decodes() ? partitions : 1;
+  if (is_same && lease.batch * batches == batch * partitions && lease.partitions == batches)
+    return {};
   return cat("invariant 6: ", to_string(push), " has another superstep than the others");
 }
 
@@ -193,7 +203,7 @@ std::string UpdateChecker::computes(WorkerId worker, const core::Compute& comput
     const auto values = floats(compute.parameters[s]);
     bool is_known = false;
     for (auto it = versions_.lower_bound(step.version); it != versions_.end(); ++it) {
-      const auto exact = shard_of(it->second, s);
+      const auto exact = dense_of(it->second, s);
       is_known = same_bits(values, exact) || views_.is_view(it->first, {cuts_[s], exact}, values);
       if (!may_be_torn || is_known) break;
     }
@@ -218,7 +228,8 @@ std::string UpdateChecker::pushed(std::uint32_t server, const protocol::Push& me
   if (step.is_void && is_quantized(message.compression.type)) return {};  // Its shards may be gone.
   HeapPool pool;
   const auto parts = step.is_void ? std::vector<ShardPart>() : parts_of(server);
-  const auto gradient = core::ps::decode_push(message.compression, payload, parts, pool);
+  const Payload dense = core::ps::split_payload(payload, message.row_bytes).dense;
+  const auto gradient = core::ps::decode_push(message.compression, dense, parts, pool);
   if (!gradient) return cat("invariant 2: ", to_string(gradient.error()));
   Payload& kept = step.gradient[server];
   if (kept && !same_bits(floats(kept), floats(*gradient))) {
@@ -471,39 +482,24 @@ std::string UpdateChecker::apply(const protocol::Update& update) {
     largest = std::min(scenario_.run.batch_size, superstep.count);
     put(superstep.begin, superstep.count, SampleState::Applied);
   }
-  if (update.weight != samples || update.largest != largest) {
+  // Plain pushes of groups have relative weights, which check_sum() judges by their result.
+  if ((!code_ || decodes()) && (update.weight != samples || update.largest != largest)) {
     return cat("invariant 6: an update that weighs ", samples, " says that it weighs ",
                update.weight);
   }
   if (std::string wrong = check_rate(update); !wrong.empty()) return wrong;
   samples_ += samples;
   std::vector<float> mean;
+  std::vector<bool> moves(tables_.dense_count(), true);  // A row moves only if a push touches it.
+  moves.resize(parameters_.size());
+  if (!decodes()) average(update, mean, moves);
   if (code_) {
     if (std::string wrong = decode(update, mean); !wrong.empty()) return wrong;
     if (std::string wrong = check_sum(update, mean); !wrong.empty()) return wrong;
   }
-  for (const PushId& push : update.pushes) {
-    const Step& step = steps_.at(push);
-    if (code_ || step.samples == 0) continue;
-    const float factor = ratio(step.samples, largest);
-    const bool is_first = mean.empty();
-    for (std::size_t s = 0; s < step.gradient.size(); ++s) {
-      const auto values = floats(step.gradient[s]);
-      for (std::size_t i = 0; i < values.size(); ++i) {
-        if (is_first) {
-          mean.push_back(factor * values[i]);
-        } else {
-          mean[cuts_[s] + i] += factor * values[i];
-        }
-      }
-    }
-  }
-  if (!code_) {
-    for (float& value : mean) value /= ratio(samples, largest);
-  }
   if (std::string wrong = clip(update, mean); !wrong.empty()) return wrong;
   const std::vector<float> before = is_low_rank_ ? parameters_ : std::vector<float>();
-  if (samples > 0) move(mean, update);
+  if (samples > 0) move(mean, moves, update);
   float& moved = moved_[version_ + 1];
   for (std::size_t i = 0; i < before.size(); ++i) {
     moved = std::max(moved, std::abs(parameters_[i] - before[i]));
@@ -576,13 +572,30 @@ std::string UpdateChecker::check_part(const protocol::Update& update) const {
              update.lr);
 }
 
+void UpdateChecker::average(const protocol::Update& update, std::vector<float>& mean,
+                            std::vector<bool>& moves) const {
+  mean.resize(parameters_.size());
+  if (update.weight == 0) return;
+  for (std::size_t p = 0; p < update.pushes.size(); ++p) {
+    const Step& step = steps_.at(update.pushes[p]);
+    const float factor = ratio(code_ ? update.weights.at(p) : step.samples, update.largest);
+    if (factor == 0) continue;
+    for (std::size_t s = 0; s < step.gradient.size(); ++s) {
+      const auto values = floats(step.gradient[s]);
+      for (std::size_t i = 0; i < values.size(); ++i) mean[cuts_[s] + i] += factor * values[i];
+    }
+    tables_.add(update.pushes[p], factor, mean, moves);
+  }
+  for (float& value : mean) value /= ratio(update.weight, update.largest);
+}
+
 // Repeats the server's arithmetic, one number at a time.
 std::string UpdateChecker::decode(const protocol::Update& update, std::vector<float>& mean) {
   std::vector<PushId> pushes = update.pushes;
   std::ranges::sort(pushes, {}, [&](const PushId& push) { return code_->slots_of({push}); });
   const auto weights = code_->linear->decoding_of(code_->slots_of(pushes));
   if (!weights) return cat("invariant 7: ", to_string(weights.error()));
-  if (is_low_rank_) return {};
+  if (is_low_rank_ || !decodes()) return {};
   for (std::uint32_t s = 0; s < scenario_.run.servers; ++s) {
     const std::uint64_t size = cuts_[s + 1] - cuts_[s];
     const std::uint64_t components = code_->linear->shape().components;
@@ -637,8 +650,8 @@ std::string UpdateChecker::check_sum(const protocol::Update& update, std::vector
     for (std::uint64_t i = begin; i < std::min(end, begin + scenario_.run.batch_size); ++i) {
       samples.push_back(order.sample_at(i));
     }
-    std::vector<float> gradient(parameters.size());
-    if (!source_.gradient({samples, {parameters}, {gradient}})) return "no gradient";
+    const std::vector<float> gradient = tables_.gradient(source_, samples, parameters);
+    if (gradient.empty()) return "no gradient";
     const double weight =
         static_cast<double>(samples.size()) / static_cast<double>(step.superstep.count);
     for (std::size_t i = 0; i < sum.size(); ++i) {
@@ -672,7 +685,7 @@ std::string UpdateChecker::clip(const protocol::Update& update, std::vector<floa
   double square = 0;
   for (const float value : mean) square += std::pow(static_cast<double>(value), 2);
   const std::optional<double>& unquantized = steps_.at(update.pushes.front()).unquantized_norm;
-  if (unquantized && !code_ && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
+  if (unquantized && !decodes() && update.pushes.size() == 1) square = std::pow(*unquantized, 2);
   const double norm = update.norm.value_or(std::sqrt(square));
   if (std::abs(norm - std::sqrt(square)) > 1e-4 * norm + 1e-12)
     return cat("invariant 2: a mean of norm ", std::sqrt(square), " is clipped as ", norm);
@@ -681,18 +694,23 @@ std::string UpdateChecker::clip(const protocol::Update& update, std::vector<floa
   return {};
 }
 
-void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update& update) {
+void UpdateChecker::move(const std::vector<float>& mean, const std::vector<bool>& moves,
+                         const protocol::Update& update) {
   const float lr = scenario_.script ? update.lr * scenario_.script->lr : update.lr;
   const auto [share, rate, behind] = update.backdating.value_or(protocol::Backdating{});
   if (adam_) {
     adam_->begin(lr, {share, rate, behind});
-    return adam_->move(0, parameters_, mean);
+    for (std::size_t i = 0; i < parameters_.size(); ++i) {
+      if (moves[i]) adam_->move(i, {&parameters_[i], 1}, {&mean[i], 1});
+    }
+    return;
   }
   const optim::OptimizerConfig& config = optimizer();
   const auto momentum = static_cast<float>(config.momentum);
   const auto decay = static_cast<float>(config.weight_decay);
   const auto backdated = optim::backdate(config.momentum, config.nesterov, {share, rate, behind});
   for (std::size_t i = 0; i < parameters_.size(); ++i) {
+    if (!moves[i]) continue;
     const float d = mean[i] + decay * parameters_[i];
     if (backdated) {
       const float v = velocity_[i];
@@ -710,16 +728,19 @@ void UpdateChecker::move(const std::vector<float>& mean, const protocol::Update&
 std::string UpdateChecker::served(std::uint32_t server, const protocol::Parameters& head,
                                   const Payload& payload) {
   const auto version = versions_.find(head.version);
-  const std::span<const float> sent = floats(payload);  // A checkpoint adds the optimizer's state.
-  const std::size_t size = cuts_[server + 1] - cuts_[server];
   if (version == versions_.end()) return cat("invariant 2: there is no version ", head.version);
-  const std::span<const float> exact = shard_of(version->second, server);
+  tables_.served(head, cuts_[server], shard_of(version->second, server));
+  const Payload values = core::ps::split_payload(payload, head.rows.bytes).dense;
+  const std::span<const float> sent = floats(values);  // A checkpoint adds the optimizer's state.
+  const std::span<const float> exact =
+      head.rows.bytes > 0 ? dense_of(version->second, server) : shard_of(version->second, server);
+  const std::size_t size = exact.size();
   if (head.format.has_exact && (sent.size() < size || !same_bits(sent.first(size), exact))) {
     return cat("invariant 2: server ", server, " sends other parameters than those of version ",
                head.version);
   }
   if (head.format.view == 0) return {};
-  return views_.served({cuts_[server], exact}, parts_of(server), head, payload);
+  return views_.served({cuts_[server], exact}, parts_of(server), head, values);
 }
 
 std::string UpdateChecker::stepped(const core::ps::Server& server, std::uint32_t index) {
