@@ -25,7 +25,12 @@ class CountingPool final : public BufferPool {
     return heap_.take(size);
   }
   std::unique_ptr<Draft> draft(std::size_t size) override { return heap_.draft(size); }
+  std::unique_ptr<Draft> file_draft(std::size_t size) override {
+    filed += size;
+    return heap_.draft(size);
+  }
   std::size_t taken = 0;
+  std::size_t filed = 0;
 
  private:
   HeapPool heap_;
@@ -181,13 +186,32 @@ TEST(Frame, TakesWhatTheLimitsAllow) {
   const Limits limits{.head_bytes = 1000, .payload_bytes = 5000};
   CountingPool pool;
   FrameReader reader(limits, pool);
-  const std::string bytes = header_text(kPush, 1000, 5000);
+  const std::string bytes = header_text(kPush, 1000, 5000) + std::string(1000, 'h');
   std::string_view stream = bytes;
   read_some(stream, reader, bytes.size());
   const auto frame = reader.next();
   ASSERT_TRUE(frame);
   EXPECT_FALSE(*frame);
   EXPECT_EQ(pool.taken, 5000U);
+}
+
+TEST(Frame, OnlyALargePullOfWholeTablesGoesToAFile) {
+  constexpr std::size_t kLarge = 16U << 20U;
+  const std::pair<RowFormat, std::size_t> cases[] = {
+      {{.bytes = kLarge}, kLarge}, {{.bytes = kLarge, .base = 3}, 0}, {{.bytes = 8}, 0}};
+  for (const auto& [rows, filed] : cases) {
+    CountingPool pool;
+    FrameReader reader(Limits{}, pool);
+    const Sent sent{Parameters{.rows = rows}, std::string(kLarge - 1, 'a') + 'z'};
+    const std::string bytes = stream_of({sent});
+    std::optional<Frame> frame;
+    for (std::string_view stream = bytes; !frame && read_some(stream, reader, bytes.size()) > 0;)
+      frame = reader.next().value();
+    ASSERT_TRUE(frame);
+    expect_frame(*frame, sent);
+    EXPECT_EQ(pool.filed, filed);
+    EXPECT_EQ(pool.taken, kLarge - filed);
+  }
 }
 
 // The machine has less memory than the limits allow: an error of the link, not the end of us.

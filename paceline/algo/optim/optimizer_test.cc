@@ -180,6 +180,15 @@ TEST(Optimizer, AnErrorNamesTheKeyAndTheWayOut) {
       {{.name = "adamw", .eps = -1e-8}, "eps", "positive"},
       {{.name = "adamw", .eps = 1e-60}, "eps", "positive"},
       {{.name = "adamw", .eps = inf}, "eps", "eps = inf"},
+      {{.lr_decay = 0.1}, "lr_decay", "sgd has no lr_decay"},
+      {{.name = "adam", .initial_accumulator_value = 1}, "initial_accumulator_value", "adagrad"},
+      {{.name = "adagrad", .momentum = 0.9}, "momentum", "adagrad has no momentum"},
+      {{.name = "adagrad", .beta2 = 0.9}, "beta2", "adagrad has no beta2"},
+      {{.name = "adagrad", .eps = 0}, "eps", "positive"},
+      {{.name = "adagrad", .lr_decay = -1}, "lr_decay", "lr_decay = -1"},
+      {{.name = "adagrad", .initial_accumulator_value = nan}, "initial_accumulator_value", "nan"},
+      {{.name = "sparse_adam", .weight_decay = 0.1}, "weight_decay", "has no weight_decay"},
+      {{.name = "sparse_adam", .beta1 = 1}, "beta1", "beta1 = 1"},
   };
   for (const auto& wrong : wrongs) {
     const auto made = make_optimizer(wrong.config, 4);
@@ -196,6 +205,19 @@ TEST(Optimizer, TheEndsOfEachRangeAreAllowed) {
   EXPECT_TRUE(check({.momentum = 0.999, .nesterov = true, .weight_decay = 10}));
   EXPECT_TRUE(check({.name = "adam", .beta1 = 0, .beta2 = 0, .eps = 1e-12}));
   EXPECT_TRUE(check({.name = "adamw", .eps = 1}));
+}
+
+TEST(Optimizer, ATableRefusesWhatWouldMoveEveryRow) {
+  const auto refused_key = [](const OptimizerConfig& config) {
+    const Status ok = check_for_table(config);
+    return ok ? "" : ok.error().where;
+  };
+  for (const char* const name : {"sgd", "adagrad", "sparse_adam"})
+    EXPECT_EQ(refused_key({.name = name}), "");
+  EXPECT_EQ(refused_key({.name = "adam"}), "optimizer.name");
+  EXPECT_EQ(refused_key({.name = "adamw"}), "optimizer.name");
+  EXPECT_EQ(refused_key({.momentum = 0.9}), "optimizer.momentum");
+  EXPECT_EQ(refused_key({.name = "adagrad", .weight_decay = 0.1}), "optimizer.weight_decay");
 }
 
 TEST(OptimizerDeathTest, AWrongSizeIsABug) {
