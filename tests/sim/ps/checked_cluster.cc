@@ -278,7 +278,7 @@ class CheckedCluster final : CheckedHosts<Cluster> {
 
   void on_output(Pid pid, core::Output& output) override {
     TestProcess& process = processes_[pid];
-    audit_.tables().see_output(pid, output);
+    fail(audit_.tables().see_output(pid, output));
     if (auto* send = std::get_if<core::Send>(&output)) {
       fail(audit_.see_send(pid, *send));
       if (is_bad_now(pid) && test_.bad_worker->hits_payloads) overwrite_payload(*send);

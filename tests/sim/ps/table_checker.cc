@@ -77,7 +77,9 @@ std::string TableChecker::computes(Pid worker, const core::Compute& compute) {
   }
   if (given.size() != workers_.at(worker).copy.size())
     return cat("invariant 21: step ", compute.step, " has tables of ", given.size(), " floats");
+  std::optional<Version>& version = workers_.at(worker).version = compute.heads.front().version;
   for (const protocol::Parameters& head : compute.heads) {
+    if (head.version != version) version.reset();
     // The shard may have no tables, and the oracle does not follow a server that is replaced.
     const auto served = served_.find({head.rows.server_process, head.version});
     if (served == served_.end()) continue;
@@ -95,30 +97,37 @@ std::string TableChecker::computed(Pid worker) {
   return "invariant 21: a trainer's copy differs from the tables with which its step began";
 }
 
-void TableChecker::see_output(Pid pid, const core::Output& output) {
-  if (!has_tables(tensors_)) return;
-  if (const auto* send = std::get_if<core::Send>(&output)) see_send(pid, *send);
+std::string TableChecker::see_output(Pid pid, const core::Output& output) {
+  if (!has_tables(tensors_)) return {};
+  if (const auto* send = std::get_if<core::Send>(&output)) return see_send(pid, *send);
   if (const auto* log = std::get_if<core::Log>(&output)) {
     if (log->text.starts_with("drops the queued rows")) ++paths_["queue overflows"];
     if (log->text.ends_with("has the newest weights")) ++paths_["restores from a worker"];
   }
+  return {};
 }
 
-void TableChecker::see_send(Pid pid, const core::Send& send) {
-  if (const auto* push = std::get_if<protocol::Push>(&send.message)) {
+std::string TableChecker::see_send(Pid pid, const core::Send& send) {
+  const protocol::Message& message = send.message;
+  if (const auto* push = std::get_if<protocol::Push>(&message))
     pushes_.try_emplace(push->push, workers_.at(pid).gradient);
-  } else if (const auto* pull = std::get_if<protocol::Pull>(&send.message)) {
-    if (!pull->tables) return;
+  if (const auto* pull = std::get_if<protocol::Pull>(&message); pull && pull->tables) {
     ++paths_["missing bases"];
     workers_.at(pid).has_missed_base = true;
-  } else if (const auto* head = std::get_if<protocol::Parameters>(&send.message)) {
-    if (head->rows.bytes == 0) return;
+  }
+  if (const auto* head = std::get_if<protocol::Parameters>(&message);
+      head && head->rows.bytes > 0) {
     ++paths_[head->rows.base ? "partial pulls" : "whole pulls"];
     // In a repetition, the worker may have asked for all rows.
     const PushId step{{send.to.index}, head->incarnation, head->step};
     PushId& last = last_pulls_.try_emplace({pid, send.to}, step).first->second;
     if (std::exchange(last, step) != step && !head->rows.base) ++paths_["log overflows"];
   }
+  // A run takes few of the offers, so the oracle would seldom see a wrong one.
+  const auto* join = std::get_if<protocol::Join>(&message);
+  if (join == nullptr || !join->cached || join->cached->version == workers_.at(pid).version)
+    return {};
+  return cat("invariant 21: a worker offers version ", join->cached->version, " without its rows");
 }
 
 // ---- the oracle ----

@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <map>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <utility>
@@ -31,7 +32,7 @@ class TableChecker {
   bool has_missed_base(Pid worker) {
     return std::exchange(workers_.at(worker).has_missed_base, false);
   }
-  void see_output(Pid pid, const core::Output& output);
+  std::string see_output(Pid pid, const core::Output& output);
 
   // ---- the oracle
   // `shard` has the oracle's values at the version of `head`, from place `begin` of the model on.
@@ -49,8 +50,9 @@ class TableChecker {
   class WatchedTrainer;
   using RowSums = std::map<std::uint64_t, float>;  // By place, from the first table on.
   struct Worker {
-    std::vector<float> given;  // The tables at the start of its last step.
-    std::vector<float> copy;   // The trainer's copy, which follows only Table::changed.
+    std::vector<float> given;        // The tables at the start of its last step.
+    std::vector<float> copy;         // The trainer's copy, which follows only Table::changed.
+    std::optional<Version> version;  // Of `given`, unless its shards have different ones.
     RowSums gradient;
     bool has_missed_base = false;
   };
@@ -58,14 +60,14 @@ class TableChecker {
     std::uint64_t first = 0;  // Place from the first table on.
     std::vector<float> values;
   };
-  void see_send(Pid pid, const core::Send& send);
+  std::string see_send(Pid pid, const core::Send& send);
 
   std::vector<Tensor> tensors_;
   std::uint64_t dense_count_;
   std::map<Pid, Worker> workers_;
   std::map<PushId, RowSums> pushes_;
   std::map<std::pair<std::uint64_t, Version>, Served> served_;  // By the server's process.
-  std::map<std::pair<Pid, NodeId>, PushId> last_pulls_;  // By server and worker.
+  std::map<std::pair<Pid, NodeId>, PushId> last_pulls_;         // By server and worker.
   std::map<std::string, std::uint64_t> paths_;
 };
 
