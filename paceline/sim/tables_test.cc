@@ -9,7 +9,8 @@ namespace tables_test {
 
 TEST(Tables, KeepEveryInvariantOnEveryPath) {
   std::map<std::string, std::uint64_t> paths;
-  for (const std::uint64_t seed : {1U, 2U, 3U, 4U, 5U, 6U, 7U, 8U, 9U, 10U, 258U, 261U, 1100U}) {
+  for (const std::uint64_t seed :
+       {1U, 2U, 3U, 4U, 5U, 6U, 7U, 8U, 9U, 10U, 258U, 261U, 1100U, 2708U, 3414U}) {
     const SimResult result = run(draw_tables(seed));
     EXPECT_EQ(result.failure, "") << "again: paceline-swarm --tables --verbose --seed " << seed;
     for (const auto& [path, count] : result.table_paths) paths[path] += count;

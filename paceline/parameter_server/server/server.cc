@@ -170,11 +170,16 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   if (push != push_of(*worker->released)) return;
   const std::optional<PushId> earlier = std::exchange(worker->last_come, push);
   if (worker->is_decided(push)) return;  // It was cancelled while it was in flight.
+  // The answer may be lost, so the server checks a repetition again.
+  const auto refuse = [&](const Error& error) {
+    worker->last_come = earlier;
+    out_.send(from, protocol::PushRefused{push, to_string(error)});
+  };
   const SplitPayload sections = split_payload(encoded, message.row_bytes);
   auto rows = message.samples > 0 ? decode_rows(row_log_.parts(), sections.rows) : RowSection{};
-  if (!rows) return out_.send(from, protocol::PushRefused{push, to_string(rows.error())});
+  if (!rows) return refuse(rows.error());
   const auto decoded = decode_push(message.compression, sections.dense, configure_.parts, pool_);
-  if (!decoded) return out_.send(from, protocol::PushRefused{push, to_string(decoded.error())});
+  if (!decoded) return refuse(decoded.error());
   const Payload& payload = *decoded;
   if (report_if_corrupt(push, payload, *rows, message.norm)) {
     worker->last_come = earlier;  // The server checks a repetition again.
@@ -182,7 +187,7 @@ void Server::take(NodeId from, const protocol::Push& message, const Payload& enc
   }
   Status fits = shard_.check(message.hyperparameters);
   if (fits) fits = merger_->check(message, payload, version_);
-  if (!fits) return out_.send(from, protocol::PushRefused{push, to_string(fits.error())});
+  if (!fits) return refuse(fits.error());
   worker->held.push_back({push, message.samples, payload, message.hyperparameters, message.failed,
                           message.norm, worker->version, message.reduction,
                           arrival_of(encoded, arrival), std::move(*rows)});
