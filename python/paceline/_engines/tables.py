@@ -1,4 +1,4 @@
-"""Sends the sparse tables of a script as rows (docs/adr/0034-tables-travel-as-rows.md)."""
+"""Sends the sparse tables of a script as rows (docs/adr/0034-sparse-tables.md)."""
 
 from __future__ import annotations
 
