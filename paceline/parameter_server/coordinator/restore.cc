@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "paceline/base/text.h"
+#include "paceline/core/agreement.h"
 
 namespace paceline::core::ps {
 
@@ -132,6 +133,7 @@ void Restore::finish_fetch() {
                    .samples_skipped = reached.samples_skipped,
                    .settled = reached.settled,
                    .policy_state = reached.policy,
+                   .facts = facts_of(offer.profile, offer.untrained),
                    .optimizer_lag = reached.samples};
   if (const Status finite = check_finite(model); !finite)
     return reject(fetch.worker, to_string(finite.error()));
