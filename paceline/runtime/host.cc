@@ -133,8 +133,9 @@ class Host {
   void carry_out(const agent::Kill& kill) { children_.kill(kill.child); }
   void carry_out(const agent::Tell& tell);
   void carry_out(const agent::Notify& notify) {
-    // A run that stops for a refusal ends with its reason, which is the only news.
-    if (agent_.map().stopping && refusals_.holds_reason_of_main()) return;
+    // If a refusal stops the run before its first step, its reason is the only news.
+    const agent::ClusterMap& map = agent_.map();
+    if (map.stopping && map.stage == agent::Stage::New && refusals_.holds_reason_of_main()) return;
     if (!refusals_.are_quoted_in(notify.text)) notice(notify.text, notify.topic);
   }
   void carry_out(const agent::Reply& reply);
@@ -295,9 +296,6 @@ void Host::take(Children::News news) {
   } else if (const auto* refusal = std::get_if<Refusal>(&event)) {
     refusals_.add(now(), news.node, news.node == worker_node({view_.map->main_worker}),
                   refusal->why);
-    if (progress_.stats && progress_.stats->training) {
-      for (const std::string& line : refusals_.take_all()) notice(line);
-    }
     feed(agent::ChildSaid{news.child, agent::ScriptRefused{}});
   } else if (const auto* saved = std::get_if<store::SavedFiles>(&event)) {
     const bool is_new = !files_.has_model() && !saved->model.empty();
@@ -467,8 +465,7 @@ void Host::keep_house() {
   }
   if (!view_.map->stopping && !exit_) {
     const bool is_training = progress_.stats && progress_.stats->training;
-    for (const std::string& line : is_training ? refusals_.take_all() : refusals_.take_due(now()))
-      notice(line);
+    for (const std::string& line : refusals_.take_due(now(), is_training)) notice(line);
   }
   const std::vector<Children::Listed> children = children_.list();
   // Whoever waits for the file expects the workers in it, and they start after the coordinator.

@@ -13,9 +13,8 @@
 
 namespace paceline::runtime {
 
-// Keeps the reasons for which Paceline has refused this host's workers. The user reads a reason
-// before any news of its consequences: at once while the run trains, and otherwise at the very end
-// or when it is clear that the run goes on. The main script's reason is also the run's error.
+// Keeps the reasons for which Paceline has refused this host's workers. The user reads each reason
+// once: at the very end, or when it is clear that the run goes on.
 class Refusals {
  public:
   void add(Time now, NodeId node, bool is_main, const std::string& why) {
@@ -33,15 +32,16 @@ class Refusals {
   }
 
   // Before the first step, the other workers may need long to meet the same refusal.
-  std::vector<std::string> take_due(Time now) { return take_until(now - std::chrono::minutes(1)); }
+  std::vector<std::string> take_due(Time now, bool is_training) {
+    return take_until(now - std::chrono::seconds(is_training ? 5 : 60));
+  }
   std::vector<std::string> take_all() { return take_until(Time::max()); }
 
   bool holds_reason_of_main() const {
-    return std::ranges::any_of(entries_,
-                               [](const Entry& held) { return held.is_main && !held.is_shown; });
+    return std::ranges::any_of(entries_, &Entry::is_held_of_main);
   }
   std::optional<std::string> take_reason_of_main() {
-    const auto entry = std::ranges::find(entries_, true, &Entry::is_main);
+    const auto entry = std::ranges::find_if(entries_, &Entry::is_held_of_main);
     if (entry == entries_.end()) return std::nullopt;
     entry->is_shown = true;
     return entry->why;
@@ -54,6 +54,8 @@ class Refusals {
     std::string why;
     bool is_main = false;
     bool is_shown = false;
+
+    bool is_held_of_main() const { return is_main && !is_shown; }
   };
 
   std::vector<std::string> take_until(Time last) {
