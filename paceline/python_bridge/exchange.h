@@ -133,7 +133,8 @@ class Exchange final : public core::ps::Trainer {
   std::vector<std::span<float>> views_ PACELINE_GUARDED_BY(mutex_);
   core::ps::Shards gradient_ PACELINE_GUARDED_BY(mutex_);  // Empty outside a step, like on_final_.
   core::OnFinal on_final_ PACELINE_GUARDED_BY(mutex_);
-  std::span<const core::Table> tables_ PACELINE_GUARDED_BY(mutex_);  // These two as well.
+  // The open step's tables and their gradients. Both are empty outside a step.
+  std::span<const core::Table> tables_ PACELINE_GUARDED_BY(mutex_);
   std::span<core::RowGradient> table_gradients_ PACELINE_GUARDED_BY(mutex_);
   protocol::Range positions_ PACELINE_GUARDED_BY(mutex_);              // Those of the last step.
   std::vector<std::uint32_t> partitions_ PACELINE_GUARDED_BY(mutex_);  // The same.

@@ -157,8 +157,8 @@ void each_key(C& config, const Visit& visit) {
           {0, 1e6}},
       train.patience);
   visit(Key{"optimizer.name",
-            "sgd, adam, adamw, adagrad or sparse_adam. Tables need sgd without momentum, adagrad "
-            "or sparse_adam."},
+            "sgd, adam, adamw, adagrad or sparse_adam. A model with sparse tables can use neither "
+            "adam nor adamw, and no momentum or weight decay."},
         optimizer.config.name);
   visit(Key{"optimizer.lr", "Learning rate.", {0, std::numeric_limits<float>::max(), true}},
         optimizer.lr);

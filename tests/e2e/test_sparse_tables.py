@@ -136,23 +136,42 @@ def test_a_table_with_a_dense_gradient_is_sent_whole_and_the_run_says_so(tmp_pat
         (
             job("two").replace("optimizer.step()", "model.head.bias.sum().backward(); optimizer.step()"),
             [],
-            "a backward pass between their steps",
+            "computes gradients between their steps",
         ),
-        (job("two").replace("zip(optimizers,", "zip(optimizers[:1],"), [], "each batch needs an optimizer.step()"),
+        (
+            job("two").replace("scheduler.step()", "model.head.bias.grad = torch.ones(1)"),
+            [],
+            "computes gradients between their steps",
+        ),
+        (job("sgd", "model.users.weight.data[1] = 0"), [], "has changed the parameter users.weight"),
+        (job("two").replace("zip(optimizers,", "zip(optimizers[:1],"), [], "Adam has a gradient and has not stepped"),
     ],
-    ids=["momentum", "weight decay", "max_norm", "shared", "code", "edit", "alternating", "accumulating"],
+    ids=[
+        "momentum",
+        "weight decay",
+        "max_norm",
+        "shared",
+        "code",
+        "edit",
+        "alternating",
+        "by hand",
+        "untouched row",
+        "missing step",
+    ],
 )
 @pytest.mark.repetitive
-def test_a_refusal_shows_its_reason_first(tmp_path, text, options, reason):
+def test_a_refusal_shows_its_reason_and_no_lost_worker(tmp_path, text, options, reason):
     done = run(tmp_path, script(text), *(options or ["--sync", "bsp"]))
     assert done.returncode != 0
-    assert reason in done.stderr.splitlines()[0], done.stderr
+    lines = done.stderr.splitlines()
+    assert reason in lines[-1], done.stderr
+    assert len(lines) == 1 or "saving the model" in lines[0], "only a run that has trained has other news"
     assert "is lost" not in done.stderr
 
 
 @pytest.mark.full
 def test_a_checkpoint_reveals_a_change_of_a_row_that_no_batch_touches(tmp_path):
-    text = script(job("sgd", "model.users.weight.data[1] = 0"), epochs=100_000)
+    text = script(job("sgd", "model.users.weight.data[1] *= paceline.steps() < 5"), epochs=100_000)
     done = run(tmp_path, text, "--sync", "bsp", "--set", "run.checkpoint_every=1")
     assert "has changed the parameter users.weight" in done.stderr
 
@@ -217,8 +236,11 @@ def test_the_steps_outlast_a_workers_death_and_a_resume(hosts, tmp_path, optimiz
 
 @pytest.mark.full
 def test_the_masters_death_loses_no_update(hosts, tmp_path):
-    """This optimizer has no state, so a worker's copy of the tables restores everything."""
-    text = job("[optim.SGD(model.parameters(), lr=0.3)]")
+    """This optimizer has no state, so a worker's copy of the tables restores everything.
+
+    The run has no checkpoint, so only the workers know the frozen layer.
+    """
+    text = job("[optim.SGD(tables, lr=0.3)]") + "model.head.requires_grad_(False)\n"
     cluster = TableRun(hosts, tmp_path, text)
     cluster.begin([1, 2], "--set=run.checkpoint_every=0")
     cluster.wait_for_updates(0)

@@ -36,9 +36,10 @@ Status check_no_momentum(const OptimizerConfig& config) {
 }
 
 Status check_no_betas(const OptimizerConfig& config) {
+  constexpr std::string_view kAdams = "adam, adamw or sparse_adam";
   const OptimizerConfig unset;
-  if (config.beta1 != unset.beta1) return not_of("beta1", config.name, "adam or adamw");
-  if (config.beta2 != unset.beta2) return not_of("beta2", config.name, "adam or adamw");
+  if (config.beta1 != unset.beta1) return not_of("beta1", config.name, kAdams);
+  if (config.beta2 != unset.beta2) return not_of("beta2", config.name, kAdams);
   return {};
 }
 
@@ -64,7 +65,7 @@ Status check_sgd(const OptimizerConfig& config) {
                    "set optimizer.momentum above 0, or nesterov to false");
   }
   if (auto ok = check_no_betas(config); !ok) return ok;
-  if (config.eps != OptimizerConfig{}.eps) return not_of("eps", config.name, "adam or adamw");
+  if (config.eps != OptimizerConfig{}.eps) return not_of("eps", config.name, "another optimizer");
   return check_no_accumulator(config);
 }
 
@@ -81,7 +82,7 @@ Status check_adam(const OptimizerConfig& config) {
 }
 
 Status check_sparse_adam(const OptimizerConfig& config) {
-  if (config.weight_decay != 0) return not_of("weight_decay", config.name, "adam or adamw");
+  if (config.weight_decay != 0) return not_of("weight_decay", config.name, "another optimizer");
   return check_adam(config);
 }
 

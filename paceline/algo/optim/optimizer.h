@@ -19,7 +19,7 @@ struct OptimizerConfig {
   bool nesterov = false;     // sgd: looks ahead along the momentum; needs momentum > 0
   double weight_decay = 0;   // >= 0. adamw: decoupled; sparse_adam: 0; else added to the gradient
   double beta1 = 0.9;        // adam, adamw, sparse_adam: decay of the mean, 0 <= beta1 < 1
-  double beta2 = 0.999;      // the same three: decay of the mean square, 0 <= beta2 < 1
+  double beta2 = 0.999;      // adam, adamw, sparse_adam: decay of the mean square, like beta1
   double eps = 1e-8;         // all but sgd: > 0
   double lr_decay = 0;       // adagrad: >= 0
   double initial_accumulator_value = 0;  // adagrad: >= 0

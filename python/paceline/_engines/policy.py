@@ -45,6 +45,10 @@ _MAX_SHUFFLING = 12000  # Bytes for the states of two generators.
 _ENDLESS_EPOCH = 2**40  # Length of the run's epochs if the workers share no loader, or one of unknown length.
 _FETCH_TIMEOUT = 600  # Seconds for the servers to send the optimizer's state.
 _TIMING_EVERY = 0.5  # Seconds between two reports of the script's times.
+_LATE_UPDATE = (
+    "an optimizer has left out its step in a batch. The servers still apply the other optimizers' steps, "
+    "but your script sees those only in its next batch"
+)
 
 
 def _store(shards: Sequence[torch.Tensor], model: FlatModel) -> None:
@@ -91,7 +95,7 @@ def _check_no_tables(model: FlatModel) -> None:
     if tables := model.names[model.dense_count :]:
         raise InvalidArgument(
             f"a gradient code cannot send the rows of the sparse table {tables[0]}",
-            "use --sync bsp or --sync elastic_bsp instead of --code, or use sparse=False",
+            "use --sync bsp or --sync elastic_bsp, or use sparse=False. On partitioned data, frc takes tables too",
         )
 
 
@@ -114,16 +118,24 @@ class _Update:
     taken: list[Optimizer] = dataclasses.field(default_factory=list)  # Those that no GradScaler has told to skip.
     weight: float = 0.0
     has_later_backward: bool = False  # Whether a backward pass has followed one of the calls.
+    first_gradients: Sequence[torch.Tensor | None] = ()  # The model's gradients at the first of several calls.
 
-    def add(self, optimizer: Optimizer) -> None:
+    def add(self, optimizer: Optimizer, replica: Replica) -> None:
         """Raises InvalidArgument unless the servers can apply all calls as one update."""
         if optimizer in self.stepped:
-            text = "a batch has one optimizer.step(), and this one has more"
-        elif self.has_later_backward:
-            text = "all optimizers step together, but this script makes a backward pass between their steps"
-        else:
-            return self.stepped.append(optimizer)
-        raise InvalidArgument(f"under {advice.SERVER_OPTION} {text}", WAY_OUT)
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} a batch has one optimizer.step(), and this one has more", WAY_OUT
+            )
+        gradients = replica.model.gradients() if len(replica.optimizers) > 1 else ()
+        pairs = zip(self.first_gradients, gradients)
+        if self.has_later_backward or any(now is not None and now is not first for first, now in pairs):
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} all optimizers step together, "
+                "but this script computes gradients between their steps",
+                WAY_OUT,
+            )
+        self.first_gradients = self.first_gradients or gradients
+        self.stepped.append(optimizer)
 
 
 class PolicyBackend:
@@ -285,6 +297,8 @@ class PolicyBackend:
             return
         if self._update.stepped or self._replica.progress.open_steps:
             self._servers.check_skipped(missing)
+        if self._update.taken:
+            self._warn(_LATE_UPDATE)
         self._has_unreported_end = True  # If an exception has ended the window, the batch must go back to the run.
 
     def report(self, effect: Effect, kind: str, text: str, number: int = 0) -> None:
@@ -431,7 +445,7 @@ class PolicyBackend:
 
     def _send(self, is_extra: bool, optimizer: Optimizer, weight: float) -> None:
         seconds, began = self._own_seconds(), time.perf_counter()
-        self._update.add(optimizer)
+        self._update.add(optimizer, self._replica)
         keeps_step_options = is_extra and self._replica.step_groups  # The schedulers have moved on since that step.
         if not keeps_step_options:
             if self._main and len(self._update.stepped) == 1:
@@ -443,6 +457,8 @@ class PolicyBackend:
             return
         self._guard.check()
         self._end_push(seconds)
+        if self._trained_epoch is None and self._settings.is_main_now:  # A short run may have no checkpoint.
+            self._guard.check_all_rows_next()
         # The script finds the new weights after its step, as it does alone.
         has_counted_step = len(self._update.stepped) > 1 and not is_extra
         with self._state.between_optimizers() if has_counted_step else contextlib.nullcontext():
@@ -537,7 +553,7 @@ class PolicyBackend:
                     saving.show_wait()
                 case Answer.STATE:
                     self._state.is_wanted = True
-                    self._guard.expect_checkpoint()
+                    self._guard.check_all_rows_next()
                 case Answer.READ:  # The first parameters have one shard.
                     self._replica.model.read(self._replica.model.view(*self._worker.shards()))
                     self._worker.done()

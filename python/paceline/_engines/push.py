@@ -21,6 +21,8 @@ _Parameters = torch.Tensor | Iterable[torch.Tensor]  # What PyTorch's clipping f
 
 _ROUNDING = 0.01  # Relative error of a norm in bfloat16.
 _CHANGED = "the script changes its gradients after the backward pass, where a worker has only those of its own samples"
+_HOW_TO_CLIP = "To clip, call torch.nn.utils.clip_grad_norm_ once, with all parameters and the 2-norm"
+_NO_CLIPPING = "The servers cannot clip only the dense layers of a model with sparse tables"
 _NO_TABLE = (
     "has a sparse gradient, but each step sends it whole. "
     "To send only rows, use nn.Embedding(sparse=True) with SGD, Adagrad or SparseAdam"
@@ -132,6 +134,10 @@ class Push:
         pairs = enumerate(zip(self._buffers, model.buffers()))
         changes = {index: (old - new).masked_fill_(old == new, 0) for index, (old, new) in pairs}
         gradients = self._gradients(indices)
+        if not self.present and len(self._replica.optimizers) > 1:  # The script may have set gradients by hand.
+            later = range(model.buffer_count, len(model.names))
+            for index, gradient in self._gradients(set(later).difference(indices, self._sums)).items():
+                self._sums[index] = _sum(gradient)
         tensors = {**changes, **gradients}
         sums, has_changed = self._compare_sums(tensors)
         if has_changed:
@@ -139,8 +145,7 @@ class Push:
             is_script_edit = math.isfinite(sum(sums)) and not self._replica.scales_loss  # A GradScaler only unscales.
             if is_script_edit:
                 self._overlaps = False
-                fix = "To clip, call torch.nn.utils.clip_grad_norm_ once, with all parameters and the 2-norm"
-                self._report("changed_gradients", f"{_CHANGED}. {fix}")
+                self._report("changed_gradients", f"{_CHANGED}. {_NO_CLIPPING if self._tables else _HOW_TO_CLIP}")
         factor = unscaling * weight
         if factor != 1:  # The early buckets lack the factor.
             self._withdraw()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypedDict
 
 import torch
@@ -256,7 +256,7 @@ class ServerOptimizer:
                     "give SparseAdam only the weights of embeddings with sparse=True",
                 )
 
-    def check_skipped(self, optimizers: Iterable[Optimizer]) -> None:
+    def check_skipped(self, optimizers: Sequence[Optimizer]) -> None:
         """The script has made a backward pass without a step of these optimizers.
 
         That is right only if it drops their gradients, as GradScaler does.
@@ -266,12 +266,21 @@ class ServerOptimizer:
                 self._model.parameters[index - self._model.buffer_count].grad for index in self.tensors_of(optimizer)
             )
             gradients = [values_of(gradient) for gradient in own if gradient is not None]
-            if any(values.any() for values in gradients) and all(values.isfinite().all() for values in gradients):
+            if not any(values.any() for values in gradients) or not all(
+                values.isfinite().all() for values in gradients
+            ):
+                continue
+            if len(optimizers) < len(self._optimizers):
                 raise InvalidArgument(
-                    f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), "
-                    "and this script accumulates gradients",
-                    f"{advice.accumulation()} and step after each epoch's last batch too, or {WAY_OUT}",
+                    f"under {advice.SERVER_OPTION} all optimizers step in each batch, "
+                    f"but {type(optimizer).__name__} has a gradient and has not stepped",
+                    WAY_OUT,
                 )
+            raise InvalidArgument(
+                f"under {advice.SERVER_OPTION} each batch needs an optimizer.step(), "
+                "and this script accumulates gradients",
+                f"{advice.accumulation()} and step after each epoch's last batch too, or {WAY_OUT}",
+            )
 
 
 def unscaling(optimizer: Optimizer) -> float | None:

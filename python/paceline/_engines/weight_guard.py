@@ -28,7 +28,7 @@ class WeightGuard:
     `read(offset, out)`. A change that may be rounding goes to `report(kind, text)`.
 
     A table is too large for a pass in each step. The guard compares the rows that the last steps have touched, and
-    all rows after `expect_checkpoint`.
+    all rows once after `check_all_rows_next`.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class WeightGuard:
         """The model has just got the servers' values."""
         self._sent = self._checksums()
 
-    def expect_checkpoint(self) -> None:
+    def check_all_rows_next(self) -> None:
         self._checks_all_rows = True
 
     def compare(self) -> None:
@@ -102,7 +102,7 @@ class WeightGuard:
         return None
 
     def _is_changed(self, name: str, own: torch.Tensor, sent: torch.Tensor) -> bool:
-        """It only reports a change that may be rounding."""
+        """Returns False for a change that may be rounding, and reports that change."""
         own, sent = own.nan_to_num(0, 0, 0), sent.nan_to_num(0, 0, 0)
         if torch.equal(own, sent):
             return False
