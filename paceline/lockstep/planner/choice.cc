@@ -3,7 +3,6 @@
 #include <utility>
 
 #include "paceline/base/check.h"
-#include "paceline/base/text.h"
 #include "paceline/lockstep/planner/cost_model.h"
 
 namespace paceline::core::lockstep {
@@ -125,22 +124,6 @@ std::optional<Plan> choose_together(const PlannerInput& input,
   Estimator estimator(input, candidates);
   estimator.participation = Participation::Punctual;
   return best_plan(estimator, {});
-}
-
-std::string way_to_share(const protocol::Enroll& script, const UserChoices& user,
-                         bool suits_servers) {
-  // Each worker runs all batches of such a step. The script's own note names the missing line.
-  if (script.samples > script.units) return "let them share the batches that a step accumulates";
-  if (!suits_servers || user.is_exact) return "accumulate gradients, which changes the training";
-  // The parameter server makes no audits, so the user must tell it to keep the batches whole.
-  return cat("accumulate gradients, or try --sync elastic_bsp --split-batches off",
-             user.merges ? " without --merge" : "", ". Both change the training");
-}
-
-std::string explain(const PlannerInput& input, std::span<const Candidate> candidates,
-                    const Plan& plan) {
-  const Estimator estimator(input, candidates);
-  return CostModel::of(plan.mode, estimator)->explain(plan);
 }
 
 }  // namespace paceline::core::lockstep

@@ -53,7 +53,6 @@ class CostModel {
   double change_seconds(const Plan& plan) const;  // Time for transfers, new sizes and a new group.
   // A worker that is not measured gets only as much work as it surely ends in time.
   virtual void begin_trial(Plan& plan) const;
-  virtual std::string explain(const Plan& plan) const = 0;
 
  protected:
   // Returns the speed-up of learning if the steps come `speedup` times as fast. The constants fit
