@@ -70,17 +70,15 @@ Sample sample_of(const Head& head, char separator) {
   CsvRecords records(stream_from(head, {}), {}, separator);
   std::vector<CsvRecord> found;
   for (CsvRecord record; found.size() <= kMaxRecords && records.read(record).value_or(false);) {
-    if (!trim(record.text).empty()) found.push_back(record);
+    if (!record.is_blank) found.push_back(record);
   }
   if (!head.is_whole && found.size() > 1) found.pop_back();  // It may be cut off.
   Sample sample;
-  CsvSplitter splitter;
   for (const CsvRecord& record : found) {
-    const auto& cells = splitter.split(record, separator);
     if (&record == &found.front()) {
-      sample.rows = {{cells.begin(), cells.end()}};
-    } else if (cells.size() == sample.width()) {
-      sample.rows.emplace_back(cells.begin(), cells.end());
+      sample.rows = {record.cells()};
+    } else if (record.size() == sample.width()) {
+      sample.rows.push_back(record.cells());
     } else {
       sample.is_regular = false;
     }
@@ -193,12 +191,12 @@ class CsvReader final : public RowReader {
       if (!has_record) return fail(has_record.error());
       if (!*has_record)
         return fail(Code::Corruption, "the file is empty", "check the path", records_.name());
-    } while (trim(record_.text).empty());
-    const auto& cells = splitter_.split(record_, *format_.separator);
+    } while (record_.is_blank);
+    const std::vector<std::string> cells = record_.cells();
     if (cells.empty() || cells.size() > kMaxColumns)
       return fail(Code::Corruption, cat("expected 1 to ", kMaxColumns, " columns"),
                   "check this line", place());
-    if (has_header()) columns_ = distinct_names({cells.begin(), cells.end()});
+    if (has_header()) columns_ = distinct_names(cells);
     while (columns_.size() < cells.size()) columns_.push_back(cat(columns_.size()));
     is_record_unread_ = !has_header();
     return {};
@@ -212,8 +210,8 @@ class CsvReader final : public RowReader {
   Result<bool> next() override {
     do {
       if (const auto has_record = next_record(); !has_record || !*has_record) return has_record;
-    } while (columns_.size() > 1 && trim(record_.text).empty());
-    const std::size_t cells = splitter_.split(record_, *format_.separator).size();
+    } while (columns_.size() > 1 && record_.is_blank);
+    const std::size_t cells = record_.size();
     if (cells == columns_.size()) return true;
     return fail(Code::Corruption,
                 cat("expected ", columns_.size(), " cells, as in the first line, got ", cells),
@@ -223,9 +221,9 @@ class CsvReader final : public RowReader {
   }
 
   double progress() const override { return records_.progress(); }
-  std::string text(std::size_t column) const override { return as_utf8(splitter_.cells()[column]); }
+  std::string text(std::size_t column) const override { return as_utf8(record_.cell(column)); }
   std::optional<double> number(std::size_t column) const override {
-    return parse_csv_number(splitter_.cells()[column], *format_.decimal);
+    return parse_csv_number(record_.cell(column), *format_.decimal);
   }
   std::string place() const override { return cat(records_.name(), ":", record_.line); }
 
@@ -239,7 +237,6 @@ class CsvReader final : public RowReader {
   std::vector<std::string> columns_;
   CsvRecord record_;
   bool is_record_unread_ = false;  // Without a header, the first record is the first row.
-  CsvSplitter splitter_;
 };
 
 }  // namespace

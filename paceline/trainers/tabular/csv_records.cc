@@ -3,47 +3,50 @@
 #include <algorithm>
 #include <utility>
 
-#include <boost/token_functions.hpp>
-
 #include "paceline/base/text.h"
 
 namespace paceline::train {
 namespace {
 
 constexpr std::size_t kMaxRecordBytes = 16U << 20U;
-constexpr char kEscape = '\0';  // No text file has this character.
-
-bool is_blank(char c) { return c == ' ' || c == '\t'; }
-
-// Returns whether a cell ends beside a quote. The range runs away from the quote, to either side.
-bool borders_cell(auto begin, auto end, char separator) {
-  if (separator == ' ') return begin == end || is_blank(*begin);
-  const auto next = std::find_if(begin, end, [](char c) { return c != ' '; });
-  return next == end || *next == separator;
-}
 
 enum class Quote : std::uint8_t { Closed, Open, Stray };
 
-// RFC 4180 doubles a quote inside a quoted cell, where Boost.Tokenizer expects an escape character.
-// This converts one line. A quote in the middle of a cell, as in `27" screen`, is an ordinary
-// character. A quote from an earlier line must end with its cell, or else it has swallowed rows.
-Quote append_escaped(std::string& record, std::string_view line, bool is_open, char separator) {
-  bool spans_lines = is_open;
+// Moves the text up to the closing quote from `line` to `text`. RFC 4180 doubles a quote inside a
+// quoted cell. Returns false if the line ends first.
+bool take_quoted(std::string_view& line, std::string& text) {
   for (std::size_t at = line.find('"'); at != line.npos; at = line.find('"')) {
-    record += line.substr(0, at);
-    const bool is_doubled = is_open && line.substr(at).starts_with("\"\"");
-    line.remove_prefix(at + (is_doubled ? 2 : 1));
-    if (is_doubled || (!is_open && !borders_cell(record.rbegin(), record.rend(), separator))) {
-      record += kEscape;
-    } else {
-      if (std::exchange(spans_lines, false) && !borders_cell(line.begin(), line.end(), separator))
-        return Quote::Stray;
-      is_open = !is_open;
-    }
-    record += '"';
+    text += line.substr(0, at);
+    line.remove_prefix(at + 1);
+    if (!line.starts_with('"')) return true;
+    text += '"';
+    line.remove_prefix(1);
   }
-  record += line;
-  return is_open ? Quote::Open : Quote::Closed;
+  text += line;
+  text += '\n';
+  return false;
+}
+
+// Adds the cells of one line. A quote in the middle of a cell, as in `27" screen`, is an ordinary
+// character. A quote from an earlier line must end with its cell, or else it has swallowed rows.
+Quote append_cells(CsvRecord& record, std::string_view line, bool is_open, char separator) {
+  const bool by_blanks = separator == ' ';
+  while (true) {
+    if (!is_open) line.remove_prefix(std::min(line.find_first_not_of(' '), line.size()));
+    const bool opens = !is_open && line.starts_with('"');
+    if (opens) line.remove_prefix(1);
+    if ((is_open || opens) && !take_quoted(line, record.text)) return Quote::Open;
+    const std::size_t end = by_blanks ? line.find_first_of(" \t") : line.find(separator);
+    const std::string_view unquoted = line.substr(0, end);
+    if (is_open && unquoted.find_first_not_of(' ') != unquoted.npos) return Quote::Stray;
+    is_open = false;
+    record.text += unquoted;
+    const bool is_empty = record.text.size() == (record.ends.empty() ? 0 : record.ends.back());
+    if (record.size() <= kMaxColumns && !(by_blanks && is_empty))
+      record.ends.push_back(record.text.size());
+    if (end == line.npos) return Quote::Closed;
+    line.remove_prefix(end + 1);
+  }
 }
 
 // Removes the marks from "1,234,567". Returns false if a group has another length.
@@ -97,12 +100,12 @@ Status CsvRecords::read_more() {
 
 // Returns nothing at the end of the file. A line ends with LF, CR LF or CR.
 Result<std::optional<std::string_view>> CsvRecords::read_line() {
-  const auto ends_line = [](char c) { return c == '\n' || c == '\r' || c == kEscape; };
+  const auto ends_line = [](char c) { return c == '\n' || c == '\r' || c == '\0'; };
   while (true) {
     const std::string_view rest = std::string_view(buffer_).substr(unread_);
     const std::string_view line(rest.begin(), std::ranges::find_if(rest, ends_line));
     const std::string_view end = rest.substr(line.size(), 2);
-    if (end.starts_with(kEscape) || line.size() > kMaxRecordBytes) {
+    if (end.starts_with('\0') || line.size() > kMaxRecordBytes) {
       return fail(Code::Corruption, "expected a line of text", "save the table as CSV again",
                   cat(name_, ":", lines_ + 1));
     }
@@ -118,54 +121,34 @@ Result<std::optional<std::string_view>> CsvRecords::read_line() {
 
 Result<bool> CsvRecords::read(CsvRecord& record) {
   record.text.clear();
+  record.ends.clear();
   record.line = lines_ + 1;
+  std::size_t bytes = 0;
   Quote quote = Quote::Closed;
   do {
     const auto line = read_line();
     if (!line) return fail(line.error());
     const bool is_open = quote == Quote::Open;
     if (!*line && !is_open) return false;
-    if (!*line || record.text.size() > kMaxRecordBytes) break;
-    if (is_open) record.text += '\n';
-    quote = append_escaped(record.text, **line, is_open, separator_);
+    if (!*line || bytes > kMaxRecordBytes) break;
+    bytes += (*line)->size() + (is_open ? 1 : 0);
+    record.is_blank = trim(**line).empty();
+    quote = append_cells(record, **line, is_open, separator_);
   } while (quote == Quote::Open);
   if (quote == Quote::Closed) return true;
   return fail(Code::Corruption, "a quote is not closed", "close it, or delete it",
               cat(name_, ":", record.line));
 }
 
-const std::vector<std::string_view>& CsvSplitter::split(const CsvRecord& record, char separator) {
-  cells_.clear();
-  std::string_view rest = record.text;
-  if (rest.find('"') != rest.npos) {
-    split_quoted(rest, separator);
-    return cells_;
-  }
-  const bool by_blanks = separator == ' ';
-  while (cells_.size() <= kMaxColumns) {
-    const std::size_t end = by_blanks ? rest.find_first_of(" \t") : rest.find(separator);
-    if (const auto cell = trim(rest.substr(0, end)); !by_blanks || !cell.empty())
-      cells_.push_back(cell);
-    if (end == rest.npos) break;
-    rest.remove_prefix(end + 1);
-  }
-  return cells_;
+std::string_view CsvRecord::cell(std::size_t column) const {
+  const std::size_t begin = column == 0 ? 0 : ends[column - 1];
+  return trim(std::string_view(text).substr(begin, ends[column] - begin));
 }
 
-// The strings keep their memory from row to row.
-void CsvSplitter::split_quoted(std::string_view text, char separator) {
-  const bool by_blanks = separator == ' ';
-  boost::escaped_list_separator<char> read_cell(std::string(1, kEscape),
-                                                by_blanks ? " \t" : cat(separator), "\"");
-  const char* at = text.data();
-  const char* const end = at + text.size();
-  std::size_t count = 0;
-  while (count <= kMaxColumns) {
-    if (count == unquoted_.size()) unquoted_.emplace_back();
-    if (!read_cell(at, end, unquoted_[count])) break;
-    if (!by_blanks || !unquoted_[count].empty()) ++count;
-  }
-  for (const std::string& cell : std::span(unquoted_).first(count)) cells_.push_back(trim(cell));
+std::vector<std::string> CsvRecord::cells() const {
+  std::vector<std::string> all;
+  for (std::size_t column = 0; column < size(); ++column) all.emplace_back(cell(column));
+  return all;
 }
 
 std::optional<double> parse_csv_number(std::string_view cell, char decimal) {

@@ -16,10 +16,17 @@ namespace paceline::train {
 // Recognizes other formats by their first bytes, and says how to convert them.
 Status check_is_text(std::string_view start, const std::string& name);
 
-// A record is the text of one row. A quoted cell may extend it over several lines.
+// A record holds the cells of one row, but at most kMaxColumns + 1. A quoted cell may extend it
+// over several lines.
 struct CsvRecord {
-  std::string text;
-  std::uint64_t line = 0;  // Its first line, counted from 1.
+  std::size_t size() const { return ends.size(); }
+  std::string_view cell(std::size_t column) const;  // Without quotes and surrounding spaces.
+  std::vector<std::string> cells() const;
+
+  std::string text;               // All cells in one string, so that a row needs no allocation.
+  std::vector<std::size_t> ends;  // End of each cell in `text`.
+  std::uint64_t line = 0;         // First line, counted from 1.
+  bool is_blank = false;          // The line has only white space.
 };
 
 class CsvRecords {
@@ -43,20 +50,6 @@ class CsvRecords {
   std::size_t unread_ = 0;  // Offset in the buffer.
   bool is_at_end_ = false;  // The buffer has the rest of the file.
   std::uint64_t lines_ = 0;
-};
-
-class CsvSplitter {
- public:
-  // Returns the cells without quotes and surrounding spaces, but at most kMaxColumns + 1. They are
-  // valid until the next call, and while the record is unchanged.
-  const std::vector<std::string_view>& split(const CsvRecord& record, char separator);
-  const std::vector<std::string_view>& cells() const { return cells_; }
-
- private:
-  void split_quoted(std::string_view text, char separator);
-
-  std::vector<std::string_view> cells_;
-  std::vector<std::string> unquoted_;
 };
 
 // Accepts the other mark between thousands, a currency sign and a percent sign, as in "$1,234.5".
