@@ -24,6 +24,7 @@ help:
 	@echo "make docs       build the documentation site in build/docs"
 	@echo "make pictures   regenerate the pictures and the README's demo table from real runs"
 	@echo "make test       run unit tests, simulated faults, Python tests and live tests: about 15 minutes after the demo"
+	@echo "make test-cpp   run only the C++ tests of make test, without installing PyTorch"
 	@echo "make test-full  run all tests on the optimised build: also long sweeps, LibTorch, Ray, Slurm, the wheel and the examples"
 	@echo "make lint       check formatting, types and module dependencies"
 	@echo "make format     format the C++ sources"
@@ -80,6 +81,14 @@ test:
 	@awk '/^\[  PASSED  \]/ { tests += $$4; modules++ } END { print tests " C++ tests passed, in " modules " modules" }' \
 		build/$(PRESET)/Testing/Temporary/LastTest.log
 
+# This shares its folder with `make demo` and `make test`.
+test-cpp:
+	@tools/setup test-cpp
+	@grep -qs BUILD_TESTING:BOOL=ON build/quick/CMakeCache.txt && [ -f build/quick/build.ninja ] || \
+		cmake --preset demo -DBUILD_TESTING=ON --log-level=WARNING
+	@cmake --build build/quick -j $(JOBS) --target unit_tests
+	@ctest --preset quick -j $(JOBS)
+
 # The differential test runs by itself, because on a busy machine its workers would not share their steps.
 MARKERS = full
 test-full: PRESET = release
@@ -105,4 +114,4 @@ fuzz:
 	@tools/setup clang
 	@tools/fuzz $(SECONDS)
 
-.PHONY: help demo reproduce bench pictures docs build wheel dist test test-full lint format tidy fuzz
+.PHONY: help demo reproduce bench pictures docs build wheel dist test test-cpp test-full lint format tidy fuzz
