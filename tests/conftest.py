@@ -152,6 +152,14 @@ def start_script(script, *words, options=(), cwd=None, command="run", **environm
     return _started[-1]
 
 
+@pytest.fixture
+def browser():
+    from playwright.sync_api import sync_playwright  # `make test` runs without Playwright.
+
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), timeout=1000 * DEADLINE)
+
+
 def commands_in(help_text):
     """The commands that `paceline --help` describes or names, in its order."""
     found = re.findall(r"^  (\w+)  |^[A-Z][\w +-]+: +(.+)", help_text, re.M)

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cstdio>
 #include <optional>
-#include <span>
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
@@ -42,10 +41,10 @@ class ProgressBar {
 };
 
 // Returns null while the run starts or ends.
-std::optional<double> training_progress(const store::RunFolder& run) {
+std::optional<report::Json> training_status(const store::RunFolder& run) {
   const auto status = runtime::read_join_token(run).and_then(runtime::ask_for_status);
   if (!status || report::text(*status, "phase") != "training") return std::nullopt;
-  return report::number(*status, "progress");
+  return std::make_optional(*status);
 }
 
 // Returns false if the worker has no process.
@@ -63,23 +62,24 @@ bool inject_fault(const DemoFault& fault, const store::RunFolder& run) {
   return false;
 }
 
-// Waits until the command ends, which the run's own timeouts ensure. Returns the injected faults.
-Result<std::vector<std::string>> follow_training(const os::Child& command, const DemoRun& run,
-                                                 const store::RunFolder& folder, ProgressBar& bar) {
-  std::vector<std::string> injected;
+// Waits until the command ends, which the run's own timeouts ensure. Returns the run's time in
+// seconds at each injected fault.
+Result<std::vector<double>> follow_training(const os::Child& command, const DemoRun& run,
+                                            const store::RunFolder& folder, ProgressBar& bar) {
+  std::vector<double> injected;
   os::LineReader output(command.out.get());
   while (!output.closed()) {
     if (os::has_stop_signal()) {
       os::terminate_process(command.pid);
       return fail(Code::Cancelled, "the demo was stopped");
     }
-    if (const auto progress = training_progress(folder)) {
-      bar.show(*progress);
+    if (const auto status = training_status(folder)) {
+      const double progress = report::number(*status, "progress").value_or(0);
+      bar.show(progress);
       if (injected.size() < run.faults.size()) {
         const DemoFault& fault = run.faults[injected.size()];
-        if (*progress >= fault.progress && inject_fault(fault, folder)) {
-          injected.push_back(cat("worker ", fault.worker, " was ", fault.verb));
-        }
+        if (progress >= fault.progress && inject_fault(fault, folder))
+          injected.push_back(report::number(*status, "seconds").value_or(0));
       }
     }
     os::await_data({command.out.get()}, std::chrono::milliseconds(200));
@@ -111,9 +111,9 @@ Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::pat
   if (!command) return fail(command.error());
 
   ProgressBar bar(title);
-  const auto faults = follow_training(*command, run, {folder / "latest"}, bar);
+  const auto fault_times = follow_training(*command, run, {folder / "latest"}, bar);
   os::end_descendants(std::chrono::seconds(2));
-  if (!faults) return fail(faults.error());
+  if (!fault_times) return fail(fault_times.error());
 
   auto ended = store::find_run(folder, "latest").map(report::read_run);
   if (!ended || report::text(ended->summary, "exit") != "ok") {
@@ -122,10 +122,19 @@ Result<DemoResult> train_for_demo(const DemoRun& run, const std::filesystem::pat
   }
   bar.show(1);
   ended->label = run.label;
-  for (const DemoFault& fault : std::span(run.faults).first(faults->size())) {
-    if (ended->history.is_object()) drop_alerts_about(fault, ended->history["status"]);
+  std::vector<std::string> faults;
+  for (std::size_t i = 0; i < fault_times->size(); ++i) {
+    const DemoFault& fault = run.faults[i];
+    faults.push_back(cat("worker ", fault.worker, " was ", fault.verb));
+    if (!ended->history.is_object()) continue;
+    drop_alerts_about(fault, ended->history["status"]);
+    // A gradient code hides a short freeze, so the run itself records no event for it.
+    ended->history["events"].push_back({{"seconds", (*fault_times)[i]},
+                                        {"kind", "alert"},
+                                        {"rank", fault.worker},
+                                        {"text", cat(faults.back(), " by the demo")}});
   }
-  return DemoResult{*ended, *faults};
+  return DemoResult{*ended, faults};
 }
 
 }  // namespace paceline::cli

@@ -12,7 +12,7 @@ ROW = re.compile(r"^(\w.*?) +[\d.]+s +[\d.]+x +([\d.]+)% ", re.M)
 
 
 @pytest.mark.full
-def test_the_demo_compares_its_runs_and_kills_a_worker(paceline):
+def test_the_demo_compares_its_runs_and_kills_a_worker(paceline, browser):
     demo = paceline("demo", "--data", "generated", env={"PATH": ""})
     assert demo.code == 0, demo.err
     rows = dict(ROW.findall(demo.out))
@@ -31,6 +31,15 @@ def test_the_demo_compares_its_runs_and_kills_a_worker(paceline):
     assert ("was killed" in text) == any(failure["rank"] == 1 for failure in coded["failures"])
     printed = dict(ROW.findall((ROOT / "README.md").read_text()))
     assert list(printed) == list(rows), "run tools/pictures --only demo"
+
+    tab = browser.new_page(viewport={"width": 1280, "height": 800})
+    tab.goto(report.as_uri(), timeout=1000 * DEADLINE)
+    assert tab.locator("#machines tbody tr").count() == 4
+    assert tab.locator("#results .scroll").evaluate("table => table.scrollWidth <= table.clientWidth")
+    events = tab.locator("#events ol")
+    for fault in re.findall(r"worker \d was \w+", text):
+        top = events.get_by_text(f"{fault} by the demo").bounding_box()["y"] - events.bounding_box()["y"]
+        assert top < events.bounding_box()["height"], "the reader sees the fault without scrolling"
 
 
 def test_ctrl_c_ends_all_processes_of_the_demo(tmp_path):

@@ -4,7 +4,6 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -55,14 +54,6 @@ COMPUTING_PIXELS = """canvas => {
   const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
   return data.filter((_, i) => i % 4 === 0 && `rgb(${data[i]}, ${data[i + 1]}, ${data[i + 2]})` === colour).length;
 }"""
-
-
-@pytest.fixture
-def browser():
-    from playwright.sync_api import sync_playwright  # `make test` collects this file without Playwright.
-
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), timeout=1000 * DEADLINE)
 
 
 @pytest.fixture

@@ -45,7 +45,7 @@ function machineColumns(run, isLive) {
 class Machines {
   order = null;  // {name, sign} once the reader has sorted the table.
   showsAll = false;
-  chosen = 0;  // The run whose workers a comparison shows.
+  chosen = null;  // The index of a run once the reader has chosen it.
 
   change(state) {
     this.show(Object.assign(this, state).page);
@@ -54,7 +54,8 @@ class Machines {
   show(page) {
     this.page = page;
     const runs = page.runs.filter((run) => run.workers.length);
-    const run = runs[this.chosen];
+    const counts = runs.map((run) => run.workers.length);
+    const run = runs[this.chosen ?? counts.indexOf(largest(counts))];
     const tab = (each, chosen) => el("button", { "aria-pressed": String(each === run), onclick: () => this.change({ chosen }) }, runName(each));
     section("machines", "Machines", page.runs.length > 1 && el("span.group", { role: "group", "aria-label": "Run" }, runs.map(tab)), run && this.table(run));
   }
