@@ -70,6 +70,7 @@ TEST(Text, TheNearestWordIsOffered) {
   EXPECT_EQ(nearest("batchsize", words), "batch_size");
   EXPECT_EQ(nearest("momentun", words), "momentum");
   EXPECT_EQ(nearest("zebra", words), "");
+  EXPECT_EQ(nearest("train", words), "") << "an error must not suggest the word that it refuses";
 }
 
 TEST(Text, SplitKeepsEmptyParts) {

@@ -124,6 +124,7 @@ std::string nearest(std::string_view word, std::span<const std::string> candidat
   std::size_t best_distance = 0;
   for (const std::string& candidate : candidates) {
     const std::size_t distance = edit_distance(word.substr(0, 100), candidate);
+    if (distance == 0) return {};  // The spelling is right, so the mistake is another one.
     if (distance > std::max<std::size_t>(1, candidate.size() / 3)) continue;
     if (best.empty() || distance < best_distance) {
       best = candidate;

@@ -85,16 +85,16 @@ std::string help_of_all(const std::vector<Command>& commands) {
     return cat(padded(cat(title, ":"), 19), join(names), "\n");
   };
   return cat(
+      "Paceline is a parameter server that keeps training when machines are slow, stall\n"
+      "or die. It has elastic synchronization (--sync) and gradient codes (--code).\n\n"
       "Examples:\n"
       "  paceline train run.toml --sync dssp      # a C++ model\n"
       "  paceline run -np 2 --on gpubox train.py  # a PyTorch script\n\n"
-      "Paceline does distributed data-parallel training on heterogeneous machines,\n"
-      "with elastic synchronization (--sync) and gradient codes (--code).\n\n"
       "Train:\n",
-      train, "\n", named("Watch and control", Group::Watch), named("Set up", Group::Setup),
-      named("Past runs", Group::Past), named("C++ models", Group::BuiltIn),
+      train, "\n", named("Prepare a run", Group::Prepare), named("Watch and control", Group::Watch),
+      named("Set up", Group::Setup), named("Past runs", Group::Past),
       named("Simulator", Group::Simulator),
-      "\n`paceline COMMAND --help` has an example. `paceline --version` has the version.\n");
+      "\n`paceline help COMMAND` has an example. `paceline --version` has the version.\n");
 }
 
 std::string help_of(const Command& command) {
@@ -140,10 +140,23 @@ Status misuse(const Command& command, std::string what, std::string where) {
               cat("see: paceline ", command.name, " --help"), std::move(where));
 }
 
+// Returns the option that the user most likely meant, or an empty string.
+std::string meant_option(const Command& command, const std::string& name) {
+  // Names that other tools use, and ours.
+  constexpr std::pair<const char*, const char*> kSynonyms[] = {
+      {"--nproc-per-node", "-np"}, {"--nproc_per_node", "-np"}, {"--learning-rate", "--lr"}};
+  for (const auto& [theirs, ours] : kSynonyms) {
+    if (name == theirs && option_for(command, ours, {})) return ours;
+  }
+  return nearest(name, visible_names(command));
+}
+
 Status unexpected_word(const Command& command, const std::string& word) {
   if (!is_option_name(word)) return misuse(command, "nothing more is expected here", word);
   const std::string name = word.substr(0, word.find('='));
-  const std::string meant = nearest(name, visible_names(command));
+  if (name == "--help" || option_for(command, name, {}))
+    return fail(Code::InvalidArgument, "this option comes too late", "put it before '--'", name);
+  const std::string meant = meant_option(command, name);
   if (meant.empty()) return misuse(command, "there is no such option", name);
   return fail(Code::InvalidArgument, "there is no such option", cat("did you mean ", meant, "?"),
               name);
@@ -232,6 +245,8 @@ int run(const std::vector<std::string>& words, bool json, const std::vector<Comm
     launch::print(help_of_all(commands));
     return words.empty() ? 2 : 0;
   }
+  if (words.front() == "help")
+    return run({words.size() > 1 ? words[1] : "--help", "--help"}, json, commands);
   if (words.front() == kCompleteCommand) return complete(std::span(words).subspan(1), commands);
   if (words.front() == "--version") {
     launch::print("paceline " PACELINE_VERSION "\n");

@@ -43,7 +43,7 @@ inline Option set_option(std::vector<std::string>& settings) {
 }
 
 // The groups of commands in `paceline --help`. Only an agent starts internal ones.
-enum class Group : std::uint8_t { Train, Watch, Setup, Past, BuiltIn, Simulator, Internal };
+enum class Group : std::uint8_t { Train, Prepare, Watch, Setup, Past, Simulator, Internal };
 
 struct Command {
   std::string name;

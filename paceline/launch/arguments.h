@@ -29,6 +29,8 @@ struct ConfigArgs {
   std::optional<std::string> task;
   std::optional<std::string> hidden;
   std::optional<std::string> epochs;
+  std::optional<std::string> lr;
+  std::optional<std::string> batch_size;
   std::optional<std::string> max_steps;
   std::optional<std::string> sync;
   std::optional<std::string> split_batches;

@@ -185,6 +185,8 @@ Result<store::RunSpec> completed(const ConfigArgs& args, std::vector<store::Over
   if (args.task) overrides.push_back({"data.task", *args.task, "--task"});
   if (args.hidden) overrides.push_back({"model.name", cat("mlp:", *args.hidden), "--hidden"});
   if (args.epochs) overrides.push_back({"train.epochs", *args.epochs, "--epochs"});
+  if (args.lr) overrides.push_back({"optimizer.lr", *args.lr, "--lr"});
+  if (args.batch_size) overrides.push_back({"train.batch_size", *args.batch_size, "--batch-size"});
   if (args.max_steps) overrides.push_back({"train.max_steps", *args.max_steps, "--max-steps"});
   if (args.init_from) overrides.push_back({"model.init_from", *args.init_from, "--init-from"});
   // A resumed run has weights of its own.

@@ -235,10 +235,11 @@ bool is_section(std::string_view name) {
 
 Error unknown(std::string_view name, bool is_table) {
   const auto last_of = [](std::string_view key) { return key.substr(key.rfind('.') + 1); };
+  const std::string_view last = last_of(name) == "learning_rate" ? "lr" : last_of(name);
   std::vector<std::string> keys;
   std::vector<std::string> sections;
   for (const KeyDoc& key : config_keys()) {
-    if (last_of(key.key) == last_of(name)) {
+    if (last_of(key.key) == last) {
       return {.what = cat("there is no key '", name, "'"),
               .fix = cat("did you mean ", key.key, "?")};
     }

@@ -103,6 +103,17 @@ def test_what_is_wrong_in_an_option_is_named_with_it(refused, config, words, whe
     assert refused(2, "check", config(CONFIG), *words)["where"] == where
 
 
+def test_the_learning_rate_and_the_batch_size_have_options(refused, paceline, config):
+    completed = paceline("check", config(CONFIG), "--lr", "3e-4", "--batch-size", "48", "--json").json["config"]
+    assert (completed["optimizer"]["lr"], completed["train"]["batch_size"]) == (3e-4, 48)
+    assert refused(2, "train", config(CONFIG), "--batch-size", "0")["where"] == "--batch-size"
+
+
+def test_the_codec_given_as_a_code_names_both(refused, config):
+    fix = refused(2, "check", config(CONFIG), "--code", "lowrank:4")["fix"]
+    assert "--compression lowrank:4" in fix and "'lowrank(frc:s=1)'" in fix
+
+
 def test_a_code_replaces_the_policy_of_the_file(paceline, config):
     def policy_with(code):
         return paceline("check", config(CONFIG), "--code", code, "--json").json["policy"]["spec"]

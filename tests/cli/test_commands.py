@@ -17,6 +17,8 @@ COMMANDS = [
     "join",
     "predict",
     "demo",
+    "check",
+    "partition",
     "watch",
     "status",
     "stop",
@@ -27,8 +29,6 @@ COMMANDS = [
     "runs",
     "fetch",
     "report",
-    "check",
-    "partition",
     "list",
     "sim",
     "zipline",
@@ -36,13 +36,13 @@ COMMANDS = [
 ]
 
 
-def test_help_fits_a_screen_and_begins_with_an_example(paceline):
+def test_help_fits_a_screen_and_begins_with_what_paceline_is(paceline):
     done = paceline("--help")
     lines = done.out.splitlines()
     assert done.code == 0 and done.err == ""
-    assert (
-        lines[0] == "Examples:" and lines[1].startswith("  paceline train ") and lines[2].startswith("  paceline run ")
-    )
+    what, examples, *_ = done.out.split("\n\n")
+    assert what.startswith("Paceline is a parameter server")
+    assert examples.startswith("Examples:\n  paceline train ") and "\n  paceline run " in examples
     assert len(lines) <= 24 and max(map(len, lines)) <= 80
     assert commands_in(done.out) == COMMANDS, "what train starts is not for people"
 
@@ -54,6 +54,12 @@ def test_help_of_each_command(paceline, command):
     label, example, *_ = done.out.splitlines()
     assert label == "Example:" and f"paceline {command}" in example
     assert f"Usage: paceline {command} [OPTIONS]" in done.out
+
+
+@pytest.mark.parametrize("words", [[], ["train"], ["sim"]])
+def test_help_is_also_a_command(paceline, words):
+    done = paceline("help", *words)
+    assert (done.code, done.out) == (0, paceline(*words, "--help").out)
 
 
 def test_help_may_follow_options_and_has_the_main_ones_first(paceline):
@@ -134,6 +140,9 @@ def test_models_and_data_sets(paceline):
         (["zip-line"], "zipline"),
         (["list", "models", "--jsno"], "--json"),
         (["check", "a.toml", "--sycn=bsp"], "--sync"),
+        (["check", "--set", "optimizer.learning_rate=0.1", "--data", "a.csv"], "optimizer.lr"),
+        (["train", "--learning-rate", "0.1"], "--lr"),
+        (["run", "--nproc-per-node", "2", "train.py"], "-np"),
     ],
 )
 def test_a_word_misspelt_finds_the_right_one(refused, words, near):
@@ -173,6 +182,7 @@ def test_a_wrong_command_line(refused, words):
         (["run", "--on=ray", "--resume", "auto", "train.py"], "--resume: Ray's nodes do not see"),
         (["run", "--job=", "a", "train.py"], "--job: a value is missing"),
         (["run", "-np", "two", "train.py"], "--workers: expected an integer"),
+        (["run", "--", "--sync", "bsp", "train.py"], "--sync: this option comes too late; put it before '--'"),
         (["run", "a.toml"], "type: paceline train a.toml"),
         (["train", "a.py"], "type: paceline run a.py"),
         (["train", "a.csv"], "type: paceline train --data a.csv"),

@@ -30,7 +30,7 @@ std::string LowRankOptions::spec() const {
 
 bool is_low_rank(std::string_view spec) {
   spec = trim(spec);
-  return spec.substr(0, spec.find_first_of("(,")) == "lowrank";
+  return spec.substr(0, spec.find_first_of("(,:")) == "lowrank";
 }
 
 Result<LowRankOptions> parse_low_rank(std::string_view spec) {
@@ -40,6 +40,10 @@ Result<LowRankOptions> parse_low_rank(std::string_view spec) {
   };
   const std::string example = cat("write for example '", kExample, "'");
   if (!is_low_rank(spec)) return wrong("it is not a low-rank code", example);
+  if (spec.starts_with("lowrank:")) {
+    return wrong("only the low-rank codec takes a rank after a colon",
+                 "write 'lowrank(frc:s=1)' for the code, or --compression lowrank:4 for the codec");
+  }
   if (!spec.starts_with(kPrefix))
     return parse_low_rank(cat(kPrefix, "uncoded)", spec.substr(kPrefix.size() - 1)));
   const std::size_t close = closing(spec);
