@@ -176,8 +176,11 @@ void Connection::on_written(const ErrorCode& error, std::size_t n) {
   writing_ = false;
   if (state_ == State::Closed) return;
   if (error) {
-    // A peer that refuses us says why before it closes, and we still want to read the reason.
-    if (state_ == State::Authenticating) return;
+    // A peer says goodbye, or why it refuses us, before it closes. The pending read gets those last
+    // words, and then ends the connection.
+    const bool has_closed =
+        error == asio::error::broken_pipe || error == asio::error::connection_reset;
+    if (state_ == State::Authenticating || (state_ == State::Up && has_closed)) return;
     return close(state_ == State::Leaving ? leaving_because_ : stream_error(error));
   }
   written_at_ = Clock::now();

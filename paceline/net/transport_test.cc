@@ -607,6 +607,21 @@ TEST_F(StalledPeer, ThatHasNothingToSayKeepsItsLink) {
   EXPECT_THAT(server.events(), ElementsAre("up worker 3"));
 }
 
+TEST(TransportContract, DeliversThePeersLastWordsAlthoughAWriteToItFails) {
+  Node server(options_of(kServer));
+  RawSocket worker = authenticated_worker(server.listen(testing::unix_address()));
+  ASSERT_TRUE(server.wait_for_event("up worker 3"));
+  server.on_loop([&](Transport& transport) {
+    constexpr std::size_t kBytes = 100'000;  // More than one read takes.
+    worker.write(protocol::encode_frame(protocol::Initialise{}, kBytes) + std::string(kBytes, 'x'));
+    worker.write(protocol::encode_frame(protocol::Goodbye{}, 0));
+    worker.close();
+    transport.send(kWorker, protocol::Ping{}, nullptr);
+  });
+  ASSERT_TRUE(server.wait_for_event("down worker 3"));
+  EXPECT_EQ(server.got().size(), 2U);
+}
+
 TEST_F(StalledPeer, ThatSpeaksNonsenseLosesItsLink) {
   Node server(hasty());
   const std::string address = server.listen(testing::unix_address());
