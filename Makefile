@@ -70,7 +70,7 @@ dist:
 
 # This runs the C++ tests of the preset, and the Python tests without the mark `full`.
 PRESET = quick
-BESIDE_PIP_quick = -- $(call compile_early,paceline-lab paceline_script)
+BESIDE_PIP_quick = -- $(call compile_early,paceline-experiments paceline_python_bridge)
 TOOLS_release = paceline-swarm
 test:
 	@tools/setup test $(BESIDE_PIP_$(PRESET))

@@ -128,7 +128,7 @@ function(paceline_sources target)
   target_sources(${target} PRIVATE ${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc)
   # These checks take a fifth of the time to compile, and half with Eigen. In tests, and in modules that
   # cast no raw bytes, the address sanitizer finds nearly all that they would.
-  if(PACELINE_SANITIZE MATCHES undefined AND NOT PACELINE_FUZZ AND target MATCHES "_(test|coding|sync|ps|agent|report|page|launch|hosting|cli|sim|compare|lab)$")
+  if(PACELINE_SANITIZE MATCHES undefined AND NOT PACELINE_FUZZ AND target MATCHES "_(test|coding|sync|parameter_server|cluster|report|dashboard|launch|hosting|cli|sim|compare|experiments)$")
     set_source_files_properties(${CMAKE_CURRENT_BINARY_DIR}/${target}_unit.cc
       PROPERTIES COMPILE_OPTIONS "-fno-sanitize=alignment,null,object-size,pointer-overflow,vptr")
   endif()
@@ -272,7 +272,7 @@ function(paceline_module name)
   endif()
 endfunction()
 
-# paceline_program(paceline-lab main.cc): a program for users. `make build` builds it, and it is installed.
+# paceline_program(paceline-experiments main.cc): a program for users. `make build` builds it, and it is installed.
 function(paceline_program name)
   add_executable(${name})
   paceline_sources(${name} ${ARGN})

@@ -1,17 +1,19 @@
 # The top folder has added base/, the policies and the codes, which also build without the rest.
 # tools/check_layers.py says which folder may use which.
 foreach(folder
-    algo/optim algo/compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store report page runtime monitor
-    trainers/catalog trainers/images trainers/tabular trainers/prepared trainers/eigen trainers/custom python_bridge trainers/libtorch launch cli sim lab)
+    optim compression protocol core parameter_server parameter_server/push/coded lockstep cluster os net store
+    monitoring/report monitoring/dashboard runtime monitoring/server
+    trainers/catalog trainers/images trainers/tabular trainers/prepared trainers/eigen trainers/custom
+    python_bridge trainers/libtorch launch cli sim experiments)
   add_subdirectory(${folder})
 endforeach()
 
 if(PACELINE_SANITIZE)  # These modules compute little, so optimising them takes longer than their tests.
-  foreach(name os net store report page runtime monitor tabular prepared worker script launch hosting cli lab)
+  foreach(name os net store report dashboard runtime monitor tabular prepared worker python_bridge launch hosting cli experiments)
     target_compile_options(paceline_${name} PRIVATE -O0)
   endforeach()
 elseif(CMAKE_BUILD_TYPE STREQUAL Release)  # No step of a training runs in these, and -O1 compiles sooner.
-  foreach(target paceline paceline_cli paceline_launch paceline_hosting paceline_monitor paceline_page paceline_report paceline_store paceline_compare)
+  foreach(target paceline paceline_cli paceline_launch paceline_hosting paceline_monitor paceline_dashboard paceline_report paceline_store paceline_compare)
     target_compile_options(${target} PRIVATE -O1)
   endforeach()
 elseif(CMAKE_BUILD_TYPE STREQUAL Quick)
@@ -26,9 +28,9 @@ elseif(CMAKE_BUILD_TYPE STREQUAL Quick)
   add_library(common_headers OBJECT ${CMAKE_CURRENT_BINARY_DIR}/common_headers.cc)
   target_link_libraries(common_headers PRIVATE paceline_options nlohmann_json::nlohmann_json)
   target_precompile_headers(common_headers PRIVATE <chrono> <deque> <fstream> <future> <set> <variant> <nlohmann/json.hpp> <tl/expected.hpp>)
-  set(modules sync protocol core ps coded lockstep agent os store report page runtime monitor catalog tabular prepared worker script launch hosting cli sim compare lab)
+  set(modules sync protocol core parameter_server coded lockstep cluster os store report dashboard runtime monitor catalog tabular prepared worker python_bridge launch hosting cli sim compare experiments)
   list(TRANSFORM modules PREPEND paceline_)
-  foreach(target paceline paceline-lab ${modules})
+  foreach(target paceline paceline-experiments ${modules})
     target_precompile_headers(${target} REUSE_FROM common_headers)
   endforeach()
 endif()

@@ -44,6 +44,6 @@ endfunction()
 paceline_python_module(paceline_python _paceline)
 paceline_glob(sources *.cc)
 paceline_sources(paceline_python ${sources})
-target_link_libraries(paceline_python PRIVATE paceline_lab Eigen3::Eigen)
+target_link_libraries(paceline_python PRIVATE paceline_experiments Eigen3::Eigen)
 
 add_subdirectory(worker)

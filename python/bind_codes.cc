@@ -9,9 +9,9 @@
 #include <nanobind/stl/unique_ptr.h>
 #include <nanobind/stl/vector.h>
 
-#include "paceline/algo/coding/layered.h"
-#include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/layered.h"
+#include "paceline/coding/registry.h"
 #include "python/errors.h"
 #include "python/module.h"
 

@@ -18,11 +18,11 @@
 #include <nanobind/stl/vector.h>
 
 #include "paceline/base/text.h"
-#include "paceline/lab/cluster_spec.h"
-#include "paceline/lab/compare.h"
-#include "paceline/lab/compare_json.h"
-#include "paceline/lab/run_counter.h"
-#include "paceline/lab/training.h"
+#include "paceline/experiments/cluster_spec.h"
+#include "paceline/experiments/compare.h"
+#include "paceline/experiments/compare_json.h"
+#include "paceline/experiments/run_counter.h"
+#include "paceline/experiments/training.h"
 #include "python/errors.h"
 #include "python/module.h"
 

@@ -10,12 +10,12 @@
 #include <nanobind/stl/unique_ptr.h>
 #include <nanobind/stl/vector.h>
 
-#include "paceline/algo/sync/contract.h"
-#include "paceline/algo/sync/policy_base.h"
-#include "paceline/algo/sync/registry.h"
-#include "paceline/algo/sync/transcript.h"
-#include "paceline/algo/sync/zipline.h"
 #include "paceline/base/text.h"
+#include "paceline/sync/contract.h"
+#include "paceline/sync/policy_base.h"
+#include "paceline/sync/registry.h"
+#include "paceline/sync/transcript.h"
+#include "paceline/sync/zipline.h"
 #include "python/errors.h"
 #include "python/module.h"
 

@@ -4,7 +4,7 @@
 
 #include <nanobind/nanobind.h>
 
-#include "paceline/algo/sync/policy.h"
+#include "paceline/sync/policy.h"
 
 namespace paceline::python {
 

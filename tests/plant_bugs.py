@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Plants bugs in one source file, one at a time, and shows those that no unit test finds.
 
-    tests/plant_bugs.py paceline/algo/sync/ssp.cc              30 bugs, drawn at random
-    tests/plant_bugs.py paceline/algo/sync/ssp.cc --all
+    tests/plant_bugs.py paceline/sync/ssp.cc              30 bugs, drawn at random
+    tests/plant_bugs.py paceline/sync/ssp.cc --all
 
 A bug is a slip: `<` for `<=`, a missing statement. Each is built into the folder's own test program, in a
 copy of the tree, so that the checkout stays as it is. Some bugs change nothing, and no test can find them.

@@ -10,15 +10,15 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 
-ALGO = {"algo/sync", "algo/optim", "algo/compression"}
-PURE = ALGO | {"base", "protocol", "core"}
-LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "report", "runtime"}
+ALGORITHMS = {"sync", "optim", "compression"}
+PURE = ALGORITHMS | {"base", "protocol", "core"}
+LIVE = PURE | {"parameter_server", "cluster", "os", "net", "store", "monitoring/report", "runtime"}
 # The roles see them only through parameter_server/push/codes.h.
-CODES = {"algo/coding", "parameter_server/push/coded"}
+CODES = {"coding", "parameter_server/push/coded"}
 MAY_INCLUDE = {
     "base": set(),
     "paceline": set(),  # The public header worker.h needs only the standard library.
-    **{folder: {"base"} for folder in ALGO | {"algo/coding", "protocol"}},
+    **{folder: {"base"} for folder in ALGORITHMS | {"coding", "protocol"}},
     "core": PURE,
     # Neither engine includes the other.
     "parameter_server": PURE,
@@ -29,15 +29,15 @@ MAY_INCLUDE = {
     "os": {"base"},
     "net": {"base", "protocol", "os"},
     "store": PURE | {"os", "net", "parameter_server", "cluster"},
-    "report": PURE | {"os", "store", "lockstep"},
-    "page": PURE | {"report"},
-    "monitor": LIVE | {"page"},
+    "monitoring/report": PURE | {"os", "store", "lockstep"},
+    "monitoring/dashboard": PURE | {"monitoring/report"},
+    "monitoring/server": LIVE | {"monitoring/dashboard"},
     "runtime": LIVE | CODES | {"lockstep"},
     "trainers": LIVE | {"lockstep"},
     "python_bridge": LIVE | {"lockstep"},
-    "launch": LIVE | {"page", "monitor", "trainers"} | CODES,
-    "cli": LIVE | {"launch", "page", "monitor", "trainers"} | CODES,
-    "lab": LIVE | {"page", "trainers", "launch", "cli", "sim", "lockstep"} | CODES,
+    "launch": LIVE | {"monitoring/dashboard", "monitoring/server", "trainers"} | CODES,
+    "cli": LIVE | {"launch", "monitoring/dashboard", "monitoring/server", "trainers"} | CODES,
+    "experiments": LIVE | {"monitoring/dashboard", "trainers", "launch", "cli", "sim", "lockstep"} | CODES,
 }
 TORCH = re.compile(r'#include\s*[<"](torch|ATen|c10)/')
 OURS = re.compile(r'#include\s*"((?:paceline|tests)/[a-z_/]+)/')

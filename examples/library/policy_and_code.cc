@@ -5,9 +5,9 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/coding/encode.h"
-#include "paceline/algo/coding/registry.h"
-#include "paceline/algo/sync/registry.h"
+#include "paceline/coding/encode.h"
+#include "paceline/coding/registry.h"
+#include "paceline/sync/registry.h"
 
 template <typename T>
 T value_or_exit(paceline::Result<T> result) {

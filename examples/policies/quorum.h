@@ -5,7 +5,7 @@
 #include <set>
 #include <string>
 
-#include "paceline/algo/sync/policy_base.h"
+#include "paceline/sync/policy_base.h"
 
 namespace paceline::sync {
 

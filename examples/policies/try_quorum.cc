@@ -3,8 +3,8 @@
 #include <ctime>
 #include <memory>
 
-#include "paceline/algo/sync/contract.h"
-#include "paceline/lab/compare.h"
+#include "paceline/experiments/compare.h"
+#include "paceline/sync/contract.h"
 #include "quorum.h"
 
 using namespace paceline;

@@ -87,7 +87,7 @@ struct ShardPart {
   bool operator==(const ShardPart&) const = default;
 };
 
-// Encoding of a vector on a link (algo/compression). Lockstep uses BFloat16 and Sparse, and the
+// Encoding of a vector on a link (compression). Lockstep uses BFloat16 and Sparse, and the
 // parameter server uses Int8, Int4 and LowRank.
 enum class Compression : std::uint8_t { Float32, BFloat16, Sparse, Int8, Int4, LowRank };
 

@@ -10,9 +10,9 @@
 
 #include "paceline/launch/arguments.h"
 
-// `paceline` and `paceline-lab` share this parser. It derives help, errors and exit codes from a
-// table of commands. CLI11 matches the words to the options. It compiles slowly, so only app.cc
-// includes it.
+// `paceline` and `paceline-experiments` share this parser. It derives help, errors and exit codes
+// from a table of commands. CLI11 matches the words to the options. It compiles slowly, so only
+// app.cc includes it.
 namespace paceline::cli {
 
 // An option's value goes to its Target. A bool is a flag, and a vector collects repeated values.

@@ -5,7 +5,6 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
@@ -13,9 +12,10 @@
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/own_data.h"
+#include "paceline/monitoring/report/summary.h"
 #include "paceline/parameter_server/push/coded/library.h"
-#include "paceline/report/summary.h"
 #include "paceline/runtime/role_process.h"
+#include "paceline/sync/registry.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/prepared/data_set.h"

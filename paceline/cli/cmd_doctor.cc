@@ -14,8 +14,8 @@
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/environment.h"
 #include "paceline/launch/python.h"
+#include "paceline/monitoring/report/summary.h"
 #include "paceline/os/process.h"
-#include "paceline/report/summary.h"
 #include "paceline/runtime/control.h"
 
 namespace paceline::cli {

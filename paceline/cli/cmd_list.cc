@@ -7,13 +7,13 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/algo/coding/registry.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
+#include "paceline/coding/registry.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/report/json_field.h"
-#include "paceline/report/table.h"
+#include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/table.h"
+#include "paceline/sync/registry.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 

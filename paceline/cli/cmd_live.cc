@@ -11,9 +11,9 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/live_run.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/report/report.h"
-#include "paceline/report/status_text.h"
-#include "paceline/report/summary.h"
+#include "paceline/monitoring/report/report.h"
+#include "paceline/monitoring/report/status_text.h"
+#include "paceline/monitoring/report/summary.h"
 
 namespace paceline::cli {
 namespace {

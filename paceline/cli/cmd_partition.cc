@@ -8,10 +8,10 @@
 
 #include <nlohmann/json.hpp>
 
-#include "paceline/algo/coding/partition_groups.h"
-#include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cli/commands.h"
+#include "paceline/coding/partition_groups.h"
+#include "paceline/coding/registry.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/load_config.h"

@@ -14,8 +14,8 @@
 #include "paceline/launch/partitions.h"
 #include "paceline/launch/python.h"
 #include "paceline/launch/script_command.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/os/interfaces.h"
-#include "paceline/report/json_field.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {

@@ -7,11 +7,11 @@
 #include "paceline/cli/commands.h"
 #include "paceline/cli/result_folders.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/page/page.h"
-#include "paceline/report/json_field.h"
-#include "paceline/report/report.h"
-#include "paceline/report/summary.h"
-#include "paceline/report/table.h"
+#include "paceline/monitoring/dashboard/dashboard.h"
+#include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/report.h"
+#include "paceline/monitoring/report/summary.h"
+#include "paceline/monitoring/report/table.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::cli {

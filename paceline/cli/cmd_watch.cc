@@ -10,7 +10,7 @@
 #include "paceline/cli/live_run.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/launch/console/page.h"
-#include "paceline/monitor/poller.h"
+#include "paceline/monitoring/server/poller.h"
 #include "paceline/os/process.h"
 
 namespace paceline::cli {

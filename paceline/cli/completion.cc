@@ -3,11 +3,11 @@
 #include <algorithm>
 #include <vector>
 
-#include "paceline/algo/coding/registry.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/registry.h"
 #include "paceline/launch/console/output.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/sync/registry.h"
 
 namespace paceline::cli {
 namespace {

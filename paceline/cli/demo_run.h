@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "paceline/base/result.h"
-#include "paceline/report/report.h"
+#include "paceline/monitoring/report/report.h"
 
 // `paceline demo` starts each of its runs as a real `paceline train`, and watches it from outside.
 namespace paceline::cli {

@@ -1,5 +1,6 @@
 // This file declares the commands of `paceline` and their options. The program starts in
-// milliseconds, because LibTorch is in paceline-worker and the simulator is in paceline-lab.
+// milliseconds, because LibTorch is in paceline-worker and the simulator is in
+// paceline-experiments.
 
 #include <algorithm>
 #include <cerrno>
@@ -323,9 +324,9 @@ std::vector<Option> join_options(launch::JoinArgs& args, std::string_view first_
   return options;
 }
 
-// Replaces this process with paceline-lab, with the same arguments.
+// Replaces this process with paceline-experiments, with the same arguments.
 int start_simulator(char** argv) {
-  const std::string program = os::program_folder() + "/paceline-lab";
+  const std::string program = os::program_folder() + "/paceline-experiments";
   std::vector<std::string> words{program};
   for (char** word = argv + 1; *word != nullptr; ++word) words.emplace_back(*word);
   const bool json = std::ranges::count(words, "--json") > 0;
@@ -518,7 +519,7 @@ int main(int argc, char** argv) {
       return body();
     };
   }
-  // These commands need the simulator, so lab/program.cc defines them.
+  // These commands need the simulator, so experiments/program.cc defines them.
   for (const char* name : {"sim", "zipline", "code"}) {
     commands.push_back(
         {.name = name, .run = [&] { return start_simulator(argv); }, .group = Group::Simulator});

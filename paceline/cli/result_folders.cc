@@ -2,9 +2,9 @@
 
 #include <optional>
 
-#include "paceline/report/json_field.h"
-#include "paceline/report/report.h"
-#include "paceline/report/summary.h"
+#include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/report.h"
+#include "paceline/monitoring/report/summary.h"
 
 namespace paceline::cli {
 namespace {

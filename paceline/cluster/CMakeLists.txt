@@ -1,1 +1,1 @@
-paceline_module(agent DEPS core)
+paceline_module(cluster DEPS core)

@@ -10,7 +10,7 @@
 #include "paceline/launch/arguments.h"
 #include "paceline/launch/job_folder.h"
 #include "paceline/launch/rendezvous.h"
-#include "paceline/monitor/monitor.h"
+#include "paceline/monitoring/server/monitor.h"
 #include "paceline/runtime/host.h"
 #include "paceline/store/run_spec.h"
 

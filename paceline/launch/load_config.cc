@@ -4,7 +4,6 @@
 #include <span>
 #include <utility>
 
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/initial_model.h"
 #include "paceline/launch/own_data.h"
@@ -14,6 +13,7 @@
 #include "paceline/protocol/messages.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/sync/registry.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/prepared/data_set.h"

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <cstdint>
 
-#include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/registry.h"
 #include "paceline/core/alerts.h"
 #include "paceline/trainers/catalog/catalog.h"
 #include "paceline/trainers/prepared/part_files.h"

@@ -8,8 +8,8 @@
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/console/output.h"
-#include "paceline/report/json_field.h"
-#include "paceline/report/summary.h"
+#include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/summary.h"
 #include "paceline/store/checkpoint.h"
 #include "paceline/trainers/prepared/predict.h"
 

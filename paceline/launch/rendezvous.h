@@ -7,8 +7,8 @@
 
 #include "paceline/base/result.h"
 #include "paceline/launch/job_scheduler.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/net/gateway.h"
-#include "paceline/report/json_field.h"
 
 namespace paceline::launch {
 

@@ -5,16 +5,16 @@
 #include <set>
 #include <utility>
 
-#include "paceline/algo/coding/registry.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/registry.h"
 #include "paceline/launch/console/terminal.h"
 #include "paceline/launch/load_config.h"
 #include "paceline/launch/python.h"
 #include "paceline/os/file.h"
 #include "paceline/os/process.h"
 #include "paceline/store/run_folder.h"
+#include "paceline/sync/registry.h"
 
 namespace paceline::launch {
 namespace {

@@ -4,7 +4,6 @@
 #include <string>
 #include <utility>
 
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/launch/console/page.h"
@@ -19,6 +18,7 @@
 #include "paceline/os/interfaces.h"
 #include "paceline/runtime/port.h"
 #include "paceline/store/checkpoint.h"
+#include "paceline/sync/registry.h"
 
 namespace paceline::launch {
 namespace {

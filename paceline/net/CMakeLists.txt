@@ -1,6 +1,6 @@
 paceline_module(net DEPS protocol os base LINK OpenSSL::SSL OpenSSL::Crypto Threads::Threads)
 
-# monitor/http.cc and the tests use Asio too. The linker keeps one copy of each inline function, so
+# monitoring/server/http.cc and the tests use Asio too. The linker keeps one copy of each inline function, so
 # all of them need the same definitions. Boost 1.74 does not see that Clang has coroutines.
 target_compile_definitions(paceline_net PUBLIC $<BUILD_INTERFACE:BOOST_ASIO_HAS_CO_AWAIT=1>)
 if(PACELINE_SANITIZE MATCHES thread)

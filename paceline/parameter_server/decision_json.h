@@ -3,8 +3,8 @@
 #include <string>
 #include <string_view>
 
-#include "paceline/algo/sync/policy.h"
 #include "paceline/base/result.h"
+#include "paceline/sync/policy.h"
 
 namespace paceline::core::ps {
 

@@ -1,1 +1,1 @@
-paceline_module(script DEPS runtime core base)
+paceline_module(python_bridge DEPS runtime core base)

@@ -11,9 +11,9 @@
 #include "paceline/base/result.h"
 #include "paceline/cluster/cluster_map.h"
 #include "paceline/core/run_stats.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/net/gateway.h"
 #include "paceline/protocol/handshake.h"
-#include "paceline/report/json_field.h"
 #include "paceline/runtime/requests.h"
 #include "paceline/store/run_folder.h"
 

@@ -14,20 +14,20 @@
 #include <nlohmann/json.hpp>
 #include <unistd.h>
 
-#include "paceline/algo/optim/mean.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/mutex.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
 #include "paceline/net/pool.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/parameter_server/decision_json.h"
 #include "paceline/parameter_server/push/model_trainer.h"
 #include "paceline/parameter_server/server/server.h"
 #include "paceline/parameter_server/worker/evaluator.h"
 #include "paceline/parameter_server/worker/worker.h"
+#include "paceline/sync/registry.h"
 #include "tests/fixtures/net/test_node.h"
 
 // Whole runs in one process: each role on a loop and a thread of its own, over Unix sockets. What

@@ -8,7 +8,7 @@
 #include <vector>
 
 #include "paceline/base/time.h"
-#include "paceline/report/frame.h"
+#include "paceline/monitoring/report/frame.h"
 
 // Other machines watch a run through its proxy. A FrameLog is the run's side, and a FrameReader is
 // theirs.

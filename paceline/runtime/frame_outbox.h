@@ -5,7 +5,7 @@
 #include <string>
 #include <string_view>
 
-#include "paceline/report/frame.h"
+#include "paceline/monitoring/report/frame.h"
 
 namespace paceline::runtime {
 

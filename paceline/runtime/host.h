@@ -9,7 +9,7 @@
 
 #include "paceline/base/result.h"
 #include "paceline/core/run_stats.h"
-#include "paceline/report/frame.h"
+#include "paceline/monitoring/report/frame.h"
 #include "paceline/runtime/control.h"
 #include "paceline/store/run_folder.h"
 #include "paceline/store/run_spec.h"

@@ -7,10 +7,10 @@
 
 #include "paceline/base/text.h"
 #include "paceline/cluster/agent.h"
+#include "paceline/monitoring/report/observer/observer.h"
 #include "paceline/net/address.h"
 #include "paceline/os/machine.h"
 #include "paceline/protocol/messages.h"
-#include "paceline/report/observer/observer.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/store/checkpoint.h"
 

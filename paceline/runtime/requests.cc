@@ -7,8 +7,8 @@
 #include "paceline/base/json.h"
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/frame.h"
 #include "paceline/net/address.h"
-#include "paceline/report/frame.h"
 
 namespace paceline::runtime {
 namespace {

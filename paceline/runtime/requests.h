@@ -8,8 +8,8 @@
 
 #include "paceline/base/result.h"
 #include "paceline/cluster/io.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/protocol/handshake.h"
-#include "paceline/report/json_field.h"
 
 // A request to a host's gateway, and its answer, are JSON objects. Nobody trusts either of them.
 namespace paceline::runtime {

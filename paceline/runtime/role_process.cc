@@ -7,8 +7,6 @@
 #include <tuple>
 #include <utility>
 
-#include "paceline/algo/optim/shard_optimizer.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/text.h"
 #include "paceline/cluster/coordinator_keeper.h"
 #include "paceline/core/agreement.h"
@@ -16,6 +14,9 @@
 #include "paceline/lockstep/coordinator/coordinator.h"
 #include "paceline/lockstep/exchange/aggregator.h"
 #include "paceline/lockstep/replica.h"
+#include "paceline/monitoring/report/observer/observer.h"
+#include "paceline/monitoring/report/summary.h"
+#include "paceline/optim/shard_optimizer.h"
 #include "paceline/os/machine.h"
 #include "paceline/os/self.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
@@ -25,13 +26,12 @@
 #include "paceline/parameter_server/worker/evaluator.h"
 #include "paceline/parameter_server/worker/worker.h"
 #include "paceline/protocol/codec.h"
-#include "paceline/report/observer/observer.h"
-#include "paceline/report/summary.h"
 #include "paceline/runtime/checkpoint_transfer.h"
 #include "paceline/runtime/frame_outbox.h"
 #include "paceline/runtime/run_process.h"
 #include "paceline/runtime/saver.h"
 #include "paceline/store/checkpoint.h"
+#include "paceline/sync/registry.h"
 
 namespace paceline::runtime {
 namespace {

@@ -7,8 +7,8 @@
 
 #include "paceline/cluster/io.h"
 #include "paceline/core/topic.h"
+#include "paceline/monitoring/report/outdated.h"
 #include "paceline/net/gateway.h"
-#include "paceline/report/outdated.h"
 #include "paceline/runtime/job.h"
 
 namespace paceline::runtime {

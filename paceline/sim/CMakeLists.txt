@@ -1,5 +1,5 @@
 # tests/sim adds the checkers and the drawn runs to sim_test.
-paceline_module(sim DEPS core coded lockstep agent LINK nlohmann_json::nlohmann_json)
+paceline_module(sim DEPS core coded lockstep cluster LINK nlohmann_json::nlohmann_json)
 # A seed must give the same numbers on every machine.
 target_compile_options(paceline_sim PRIVATE -ffp-contract=off)
 # GCC 12 wrongly takes a variant inside a moved variant for uninitialized.

@@ -5,7 +5,7 @@
 #include "paceline/base/text.h"
 #include "paceline/sim/quadratic.h"
 #include "tests/sim/draw.h"
-#include "tests/sim/ps/script.h"
+#include "tests/sim/parameter_server/script.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

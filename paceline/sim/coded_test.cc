@@ -1,4 +1,4 @@
-#include "paceline/algo/coding/registry.h"
+#include "paceline/coding/registry.h"
 #include "tests/sim/testing.h"
 
 // Policies and codes that do not wait for everybody, in simulated runs in which the checkers hold

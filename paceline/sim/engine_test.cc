@@ -6,11 +6,11 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/random.h"
 #include "paceline/base/text.h"
 #include "paceline/sim/network.h"
 #include "paceline/sim/world.h"
+#include "paceline/sync/registry.h"
 #include "tests/sim/testing.h"
 
 // The engine as `paceline sim` uses it: without checkers, with what clusters are made of.

@@ -3,7 +3,7 @@
 
 #include "tests/sim/draw.h"
 #include "tests/sim/lockstep/setup.h"
-#include "tests/sim/ps/script.h"
+#include "tests/sim/parameter_server/script.h"
 #include "tests/sim/testing.h"
 
 // The checkers verify all invariants in each of these runs, so a test says only what else must

@@ -1,5 +1,5 @@
 #include "tests/sim/draw.h"
-#include "tests/sim/ps/script.h"
+#include "tests/sim/parameter_server/script.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

@@ -1,11 +1,11 @@
-#include "tests/sim/ps/script.h"
+#include "tests/sim/parameter_server/script.h"
 
 #include <filesystem>
 #include <fstream>
 #include <iterator>
 
-#include "paceline/algo/sync/bsp.h"
 #include "paceline/sim/quadratic.h"
+#include "paceline/sync/bsp.h"
 #include "tests/sim/draw.h"
 #include "tests/sim/testing.h"
 

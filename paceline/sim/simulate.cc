@@ -1,6 +1,6 @@
 #include "paceline/sim/simulate.h"
 
-#include "paceline/sim/ps/cluster.h"
+#include "paceline/sim/parameter_server/cluster.h"
 #include "paceline/sim/quadratic.h"
 
 namespace paceline::sim {

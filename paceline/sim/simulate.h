@@ -9,11 +9,11 @@
 #include <string_view>
 #include <vector>
 
-#include "paceline/algo/sync/policy.h"
 #include "paceline/core/gradient_source.h"
 #include "paceline/core/io.h"
 #include "paceline/core/run_stats.h"
 #include "paceline/sim/scenario.h"
+#include "paceline/sync/policy.h"
 
 namespace paceline::sim {
 

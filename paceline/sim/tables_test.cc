@@ -1,7 +1,7 @@
 #include <map>
 
 #include "tests/sim/draw.h"
-#include "tests/sim/ps/sources.h"
+#include "tests/sim/parameter_server/sources.h"
 #include "tests/sim/testing.h"
 
 namespace paceline::sim {

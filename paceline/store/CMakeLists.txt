@@ -1,5 +1,5 @@
 # The static libgcc has the conversion to _Float16, which the shared one of Rocky 9 lacks.
-paceline_module(store DEPS os ps agent net LINK gcc LINK_PUBLIC nlohmann_json::nlohmann_json)
+paceline_module(store DEPS os parameter_server cluster net LINK gcc LINK_PUBLIC nlohmann_json::nlohmann_json)
 
 paceline_header_library(paceline_store NAME tomlplusplus HEADER toml++/toml.h
   URL https://github.com/marzer/tomlplusplus/archive/refs/tags/v3.4.0.tar.gz

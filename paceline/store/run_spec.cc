@@ -32,15 +32,15 @@
 #endif
 #include <toml++/toml.h>
 
-#include "paceline/algo/compression/compressor.h"
-#include "paceline/algo/sync/registry.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
 #include "paceline/cluster/agent.h"
+#include "paceline/compression/compressor.h"
 #include "paceline/core/agreement.h"
 #include "paceline/os/untrusted_path.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/store/key_table.h"
+#include "paceline/sync/registry.h"
 
 namespace paceline::store {
 namespace {

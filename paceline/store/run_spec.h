@@ -9,13 +9,13 @@
 #include <string_view>
 #include <vector>
 
-#include "paceline/algo/optim/momentum.h"
-#include "paceline/algo/optim/optimizer.h"
-#include "paceline/algo/optim/schedule.h"
 #include "paceline/base/ids.h"
 #include "paceline/base/result.h"
 #include "paceline/base/time.h"
 #include "paceline/core/engine.h"
+#include "paceline/optim/momentum.h"
+#include "paceline/optim/optimizer.h"
+#include "paceline/optim/schedule.h"
 #include "paceline/protocol/messages.h"
 
 namespace paceline::core::agent {

@@ -3,4 +3,4 @@
 paceline_python_module(paceline_worker_module _worker NB_DOMAIN paceline_worker NOMINSIZE PROTECT_STACK)
 paceline_glob(sources *.cc)
 paceline_sources(paceline_worker_module ${sources} ../errors.cc)
-target_link_libraries(paceline_worker_module PRIVATE paceline_script)
+target_link_libraries(paceline_worker_module PRIVATE paceline_python_bridge)

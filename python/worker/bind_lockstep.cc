@@ -2,11 +2,11 @@
 
 #include <algorithm>
 
+#include "paceline/monitoring/report/summary.h"
 #include "paceline/os/interfaces.h"
 #include "paceline/os/spill.h"
 #include "paceline/protocol/validate.h"
 #include "paceline/python_bridge/lockstep_worker.h"
-#include "paceline/report/summary.h"
 #include "python/worker/module.h"
 #include "python/worker/records.h"
 

@@ -1,6 +1,6 @@
 // paceline/python_bridge/exchange.h and policy_worker.h explain these methods.
 
-#include "paceline/algo/optim/optimizer.h"
+#include "paceline/optim/optimizer.h"
 #include "paceline/python_bridge/policy_worker.h"
 #include "paceline/runtime/watchdog.h"
 #include "python/worker/module.h"

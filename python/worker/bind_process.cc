@@ -4,8 +4,8 @@
 
 #include "paceline/base/json.h"
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/json_field.h"
 #include "paceline/os/self.h"
-#include "paceline/report/json_field.h"
 #include "paceline/runtime/job.h"
 #include "paceline/runtime/role_process.h"
 #include "paceline/runtime/run_process.h"

@@ -1,7 +1,7 @@
 #include <future>
 #include <system_error>
 
-#include "paceline/algo/compression/sparse.h"
+#include "paceline/compression/sparse.h"
 #include "python/worker/module.h"
 
 namespace paceline::python {

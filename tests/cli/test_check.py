@@ -52,7 +52,7 @@ def test_json_has_the_plan(paceline, config):
     assert plan["config"]["train"]["epochs"] is None
     assert tomli.loads(plan["toml"])["sync"] | {"compression": None} == plan["config"]["sync"]
     assert plan["processes"] == {"coordinator": 1, "servers": 2, "workers": 4, "evaluator": 1}
-    assert plan["policy"]["file"] == "paceline/algo/sync/ssp.cc"
+    assert plan["policy"]["file"] == "paceline/sync/ssp.cc"
     assert plan["memory_bytes"]["servers"] == 80e6 + 4 * plan["parameters"] * (2 + 4 + 1), (
         "model, snapshot, pushes, checkpoint"
     )

@@ -273,7 +273,7 @@ def test_wrong_words(refused, words, where):
         (["--workers", "2", "--set", "cluster.step_floor_ms=[1, 2]"], "--set", "--cluster"),
     ],
 )
-def test_a_setting_that_the_laboratory_does_not_read_is_refused(refused, tmp_path, words, where, fix):
+def test_a_setting_that_the_simulator_does_not_read_is_refused(refused, tmp_path, words, where, fix):
     (tmp_path / "c.toml").write_text(CONFIG)
     error = refused(2, "sim", "--train", "c.toml", *words)
     assert error["where"] == where and fix in error["fix"], error

@@ -47,11 +47,11 @@ def test_files_of_a_run():
 
 def test_summary():
     assert first_column(section(JSON, "How a run trains")) == assigned(
-        "paceline/report/summary.cc", "out", "Json training_json", "std::string speedup_text"
+        "paceline/monitoring/report/summary.cc", "out", "Json training_json", "std::string speedup_text"
     )
-    fields = assigned("paceline/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
-    fields += assigned("paceline/report/summary.cc", "out", "Json model_json", "why_target_is_uncertain")
-    fields += assigned("paceline/report/scores.cc", "out", "Json scores_json", "std::string baseline_text")
+    fields = assigned("paceline/monitoring/report/summary.cc", "out", "Json summary_json", "std::string summary_text")
+    fields += assigned("paceline/monitoring/report/summary.cc", "out", "Json model_json", "why_target_is_uncertain")
+    fields += assigned("paceline/monitoring/report/scores.cc", "out", "Json scores_json", "std::string baseline_text")
     assert sorted(first_column(section(JSON, "summary.json"))) == sorted(fields)
 
 
@@ -72,13 +72,13 @@ def test_decisions():
 
 def test_cluster_files():
     page = (docs.ROOT / "docs/reference/cluster-file.md").read_text()
-    source = (docs.ROOT / "paceline/lab/cluster_file.cc").read_text()
+    source = (docs.ROOT / "paceline/experiments/cluster_file.cc").read_text()
     asked = r'\b(?:find|number|needed|text|objects|durations?)\(\s*"(\w+)"'
     fields = set(re.findall(asked, source))
     named = set(re.findall(r"`(\w+)`", page))
     assert len(fields) > 30 and fields - named == set()
     assert set(re.findall(r'kind == "(\w+)"', source)) <= named
-    profiles = (docs.ROOT / "paceline/lab/profiles.cc").read_text()
+    profiles = (docs.ROOT / "paceline/experiments/profiles.cc").read_text()
     listed = first_column(section(page, "Built-in clusters"))
     assert set(re.findall(r'(?:"name": |name = )"(\w+)"', profiles)) == set(listed)
     example = re.search(r"```json\n(.*?)```", page, re.S).group(1)

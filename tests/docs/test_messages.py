@@ -10,7 +10,7 @@ def test_each_quoted_message_is_in_one_source_file():
         *(docs.ROOT / "python/paceline").rglob("*.py"),
         *(docs.ROOT / "python/worker").glob("*.cc"),
         *(docs.ROOT / "paceline").rglob("*.cc"),
-        *(docs.ROOT / "paceline/page/web").glob("*.js"),
+        *(docs.ROOT / "paceline/monitoring/dashboard/web").glob("*.js"),
     ]
     # A long message is written as several literals, one on each line.
     sources = [re.sub(r'"\s*\n\s*f?"', "", path.read_text()) for path in paths if not path.name.endswith("_test.cc")]

@@ -38,7 +38,7 @@ def test_trains_to_the_end_of_its_budget(train, worker):
     simulated = json.loads(simulated.stdout)
     (asp,) = simulated["policies"]
     assert simulated["servers"] == summary["servers"]
-    if worker != QUICK:  # The laboratory knows only the sizes of built-in models.
+    if worker != QUICK:  # The simulator knows only the sizes of built-in models.
         assert asp["bytes"]["pushed"] / asp["pushes"] == summary["bytes"]["pushed"] / 500
     assert run.left_over() == []
 

@@ -13,7 +13,7 @@
 #include <string>
 #include <vector>
 
-#include "paceline/algo/optim/optimizer.h"
+#include "paceline/optim/optimizer.h"
 
 namespace {
 

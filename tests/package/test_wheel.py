@@ -14,7 +14,7 @@ pytestmark = pytest.mark.full
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 check_training = runpy.run_path(str(ROOT / "tools/check_wheel.py"))["check_training"]
-LABORATORY = """
+SIMULATION = """
 from paceline import codes, sim
 print(list(sim.compare(sim.cluster(3), ["bsp", "asp"], steps=5)), len(codes.codes()) > 5)
 """
@@ -26,7 +26,7 @@ def run(*command, **options):
     return done.stdout + done.stderr
 
 
-def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
+def test_scripts_and_the_simulator_work_with_the_wheel_alone(tmp_path):
     run(ROOT / "tools/wheel", tmp_path)
     # auditwheel chooses this tag only if Rocky 9 has each version of a symbol. Newer systems than Debian 12 add
     # versions of their own.
@@ -37,7 +37,7 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
     bare = {name: os.environ[name] for name in ("HOME", "TMPDIR") if name in os.environ} | {"PATH": "/usr/bin:/bin"}
     paceline = tmp_path / "venv/bin/paceline"
 
-    # The laboratory and dense C++ models need no PyTorch.
+    # The simulator and dense C++ models need no PyTorch.
     demo = [ROOT / "examples/demo.toml", "--set", "train.samples=640"]
     refused = subprocess.run(
         [paceline, "train", *demo, "--set", "model.name=cnn"], capture_output=True, text=True, cwd=tmp_path, env=bare
@@ -54,7 +54,7 @@ def test_scripts_and_the_laboratory_work_with_the_wheel_alone(tmp_path):
         (["demo", "--data", "generated", "--images", 256], "DynamicSSP"),
     ]:
         assert expected in run(paceline, *words, cwd=tmp_path, env=bare)
-    assert run(tmp_path / "venv/bin/python", "-c", LABORATORY, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"
+    assert run(tmp_path / "venv/bin/python", "-c", SIMULATION, cwd=tmp_path, env=bare) == "['bsp', 'asp'] True\n"
 
     packages = next(tmp_path.glob("venv/lib/python*/site-packages"))
     notice = next(packages.glob("paceline-*.dist-info/licenses/NOTICE")).read_text()

@@ -37,7 +37,7 @@ def test_a_leave_that_closes_no_barrier():
         "    worker 0 pushed; superstep 1 has 1 of 2 gradients\n"
         "leave 1                         -> -\n"
         "    left\n"
-        "paceline/algo/sync/contract.h lists the invariants of every policy"
+        "paceline/sync/contract.h lists the invariants of every policy"
     )
 
 

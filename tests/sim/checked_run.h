@@ -7,7 +7,8 @@
 // These functions run the simulator with all its checkers.
 namespace paceline::sim {
 
-// Calls the checkers (ps/checkers.h) after every event, and stops at the first broken invariant.
+// Calls the checkers (parameter_server/checkers.h) after every event, and stops at the first broken
+// invariant.
 SimResult run(TestScenario scenario, const SimOptions& options = {});
 
 // An unchecked run would ignore the fields of a TestScenario in silence.

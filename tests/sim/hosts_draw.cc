@@ -2,7 +2,7 @@
 
 #include "paceline/base/text.h"
 #include "tests/sim/draw.h"
-#include "tests/sim/ps/script.h"
+#include "tests/sim/parameter_server/script.h"
 #include "tests/sim/scenario.h"
 
 // This file draws hosts, and the faults that hit them.

@@ -57,7 +57,7 @@ struct BadWorker {
   bool hits_payloads = false;
 };
 
-// The workers are scripts (ps/script.h) that behave like this.
+// The workers are scripts (parameter_server/script.h) that behave like this.
 struct ScriptOptions {
   std::uint64_t reads_ahead = 0;  // Batches that the loader reads before they are trained.
   // Longest wait of a script with a `for` loop for its loader. One that calls next() waits for

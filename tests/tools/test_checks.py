@@ -29,7 +29,7 @@ def test_the_tree_keeps_its_layers():
 
 
 def test_a_sibling_torch_and_an_upward_include_are_found(tmp_path):
-    plant(tmp_path, "paceline/algo/sync/a.h", '#include "paceline/algo/optim/optimizer.h"\n')
+    plant(tmp_path, "paceline/sync/a.h", '#include "paceline/optim/optimizer.h"\n')
     plant(tmp_path, "paceline/base/b.h", '#include "paceline/core/io.h"\n')
     plant(tmp_path, "paceline/runtime/c.cc", "#include <torch/torch.h>\n")
     plant(tmp_path, "paceline/trainers/libtorch/d.cc", "#include <fmt/format.h>\n")
@@ -60,12 +60,18 @@ def test_the_tree_uses_no_private_name_twice():
 
 
 def test_functions_that_would_become_overloads_are_found(tmp_path):
-    for name, parameter in [("lab/a.cc", "const char*"), ("lab/b.cc", "std::string"), ("cli/c.cc", "int")]:
+    for name, parameter in [
+        ("experiments/a.cc", "const char*"),
+        ("experiments/b.cc", "std::string"),
+        ("cli/c.cc", "int"),
+    ]:
         plant(tmp_path, f"paceline/{name}", f"namespace {{\nStatus wrong({parameter} what) {{}}\n}}  // namespace\n")
-    plant(tmp_path, "paceline/lab/CMakeLists.txt", "")
+    plant(tmp_path, "paceline/experiments/CMakeLists.txt", "")
     result = run("check_units.py", tmp_path)
     assert result.returncode == 1
-    assert result.stdout.startswith("paceline/lab/a.cc and paceline/lab/b.cc each have a function wrong()")
+    assert result.stdout.startswith(
+        "paceline/experiments/a.cc and paceline/experiments/b.cc each have a function wrong()"
+    )
 
 
 def test_every_test_of_the_tree_is_run():
@@ -74,10 +80,10 @@ def test_every_test_of_the_tree_is_run():
 
 
 def test_a_test_that_nothing_runs_is_found(tmp_path):
-    plant(tmp_path, "paceline/algo/sync/CMakeLists.txt", "paceline_module(sync)\n")
-    plant(tmp_path, "paceline/algo/sync/a_test.cc", "")
-    plant(tmp_path, "paceline/algo/sync/b_test.cc", "TEST(X, DISABLED_" + "Y) {}\n")
-    plant(tmp_path, "paceline/algo/c_test.cc", "")
+    plant(tmp_path, "paceline/sync/CMakeLists.txt", "paceline_module(sync)\n")
+    plant(tmp_path, "paceline/sync/a_test.cc", "")
+    plant(tmp_path, "paceline/sync/b_test.cc", "TEST(X, DISABLED_" + "Y) {}\n")
+    plant(tmp_path, "paceline/coding/c_test.cc", "")
     plant(tmp_path, "tests/e2e/scripts.py", "def test_a(): pass\n")
     result = run("check_tests.py", tmp_path)
     assert result.returncode == 1
@@ -93,7 +99,7 @@ def test_a_fuzzer_that_nothing_builds_is_found(tmp_path):
 
 
 def test_an_impure_symbol_is_found(tmp_path):
-    archive = tmp_path / "paceline/algo/sync" / "libpaceline_sync.a"
+    archive = tmp_path / "paceline/sync" / "libpaceline_sync.a"
     plant(
         tmp_path,
         "a.cc",

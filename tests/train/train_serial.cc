@@ -10,12 +10,12 @@
 #include <string>
 #include <vector>
 
-#include "paceline/algo/optim/mean.h"
-#include "paceline/algo/optim/optimizer.h"
-#include "paceline/algo/optim/schedule.h"
 #include "paceline/base/hash.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/optim/mean.h"
+#include "paceline/optim/optimizer.h"
+#include "paceline/optim/schedule.h"
 #include "paceline/os/self.h"
 #include "paceline/trainers/catalog/data.h"
 #include "paceline/trainers/libtorch/builtin.h"

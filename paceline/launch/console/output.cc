@@ -8,9 +8,9 @@
 
 #include "paceline/base/printable.h"
 #include "paceline/base/text.h"
+#include "paceline/monitoring/report/summary.h"
 #include "paceline/os/secret_file.h"
 #include "paceline/os/untrusted_path.h"
-#include "paceline/report/summary.h"
 #include "paceline/store/run_folder.h"
 
 namespace paceline::launch {

@@ -34,7 +34,7 @@ Status check_page_token(const std::string& token) {
 }  // namespace
 
 Result<std::string> open_page(monitor::Monitor& monitor, const std::optional<std::string>& page) {
-  monitor::PageOptions options{.token = std::string(trim(variable(kTokenVariable)))};
+  monitor::DashboardOptions options{.token = std::string(trim(variable(kTokenVariable)))};
   unsetenv(kTokenVariable);  // A script, or its tracker, may log its environment.
   if (page == "off") return "";
   if (page) {

@@ -4,7 +4,7 @@
 #include <string>
 
 #include "paceline/base/result.h"
-#include "paceline/monitor/monitor.h"
+#include "paceline/monitoring/server/monitor.h"
 
 namespace paceline::launch {
 

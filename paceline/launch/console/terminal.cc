@@ -11,11 +11,11 @@
 #include "paceline/base/text.h"
 #include "paceline/launch/console/relay.h"
 #include "paceline/launch/environment.h"
+#include "paceline/monitoring/report/status_text.h"
 #include "paceline/os/events.h"
 #include "paceline/os/file.h"
 #include "paceline/os/process.h"
 #include "paceline/os/terminal.h"
-#include "paceline/report/status_text.h"
 
 namespace paceline::launch {
 namespace {

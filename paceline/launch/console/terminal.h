@@ -4,7 +4,7 @@
 #include <string>
 
 #include "paceline/core/topic.h"
-#include "paceline/report/json_field.h"
+#include "paceline/monitoring/report/json_field.h"
 
 // `run`, `join` and `train` show their run on standard error. A terminal gets a live block below
 // all other output. Files, pipes and notebooks get a plain line now and then.

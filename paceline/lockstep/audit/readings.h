@@ -5,8 +5,8 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/sync/shares.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/sync/shares.h"
 
 // The arithmetic of an audit: which parts the workers compute, and what their projections say.
 //

@@ -4,9 +4,9 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/algo/optim/mean.h"
 #include "paceline/base/check.h"
 #include "paceline/base/text.h"
+#include "paceline/optim/mean.h"
 
 namespace paceline::core::lockstep {
 

@@ -6,9 +6,9 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/compression/compressor.h"
-#include "paceline/algo/compression/sparse.h"
 #include "paceline/base/bytes.h"
+#include "paceline/compression/compressor.h"
+#include "paceline/compression/sparse.h"
 #include "paceline/protocol/messages.h"
 
 // This file turns the floats of one bucket into its payload, and back.

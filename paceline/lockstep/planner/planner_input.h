@@ -5,13 +5,13 @@
 #include <span>
 #include <string>
 
-#include "paceline/algo/sync/shares.h"
 #include "paceline/core/machine.h"
 #include "paceline/lockstep/planner/activity.h"
 #include "paceline/lockstep/planner/backends.h"
 #include "paceline/lockstep/planner/gain_check.h"
 #include "paceline/lockstep/planner/limits.h"
 #include "paceline/lockstep/planner/plan.h"
+#include "paceline/sync/shares.h"
 
 // The planner's input: the workers, their links, the script and the user's choices.
 namespace paceline::core::lockstep {

@@ -2,8 +2,8 @@
 
 #include <algorithm>
 
-#include "paceline/algo/compression/quantizer.h"
 #include "paceline/base/text.h"
+#include "paceline/compression/quantizer.h"
 #include "paceline/core/alerts.h"
 
 namespace paceline::core::ps {

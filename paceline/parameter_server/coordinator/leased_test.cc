@@ -1,7 +1,7 @@
 #include "paceline/core/leased.h"
 
-#include "paceline/algo/sync/registry.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
+#include "paceline/sync/registry.h"
 #include "tests/fixtures/core/testing.h"
 
 namespace paceline::core::ps::leased_test {

@@ -6,12 +6,12 @@
 #include <string>
 #include <vector>
 
-#include "paceline/algo/optim/momentum.h"
-#include "paceline/algo/optim/optimizer.h"
-#include "paceline/algo/optim/schedule.h"
-#include "paceline/algo/sync/policy.h"
 #include "paceline/core/machine.h"
 #include "paceline/core/options.h"
+#include "paceline/optim/momentum.h"
+#include "paceline/optim/optimizer.h"
+#include "paceline/optim/schedule.h"
+#include "paceline/sync/policy.h"
 
 namespace paceline::core::ps {
 

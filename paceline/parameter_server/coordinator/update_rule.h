@@ -2,7 +2,7 @@
 
 #include <span>
 
-#include "paceline/algo/optim/momentum.h"
+#include "paceline/optim/momentum.h"
 #include "paceline/parameter_server/coordinator/samples/assignment.h"
 
 namespace paceline::core::ps {
@@ -11,7 +11,7 @@ namespace paceline::core::ps {
 // workers, ASP makes n updates where BSP makes one, and its gradients are stale. The same learning
 // rate and momentum would then train very differently. So this rule scales the learning rate by the
 // update's share of a step, and gives the servers the mean staleness so far. They correct the
-// momentum of each parameter group with it (algo/optim/momentum.h). The options lr_scale and
+// momentum of each parameter group with it (optim/momentum.h). The options lr_scale and
 // momentum_scale switch these two corrections off.
 class UpdateRule {
  public:

@@ -7,11 +7,11 @@
 #include <string>
 #include <vector>
 
-#include "paceline/algo/sync/policy.h"
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/parameter_server/push/push.h"
 #include "paceline/protocol/messages.h"
+#include "paceline/sync/policy.h"
 
 // What a gradient code adds to a run. parameter_server/push/coded implements it, so the roles
 // compile without linear algebra.

@@ -8,10 +8,10 @@
 #include <new>
 #include <utility>
 
-#include "paceline/algo/optim/mean.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
 #include "paceline/core/sample_order.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"
 #include "paceline/parameter_server/quantization/quantized_push.h"

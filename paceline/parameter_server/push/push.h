@@ -9,12 +9,12 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/optim/optimizer.h"
 #include "paceline/base/bytes.h"
 #include "paceline/base/result.h"
 #include "paceline/base/tensor.h"
 #include "paceline/base/worker_table.h"
 #include "paceline/core/outbox.h"
+#include "paceline/optim/optimizer.h"
 #include "paceline/parameter_server/push/trainer.h"
 #include "paceline/parameter_server/tables/row_codec.h"
 #include "paceline/protocol/messages.h"

@@ -1,7 +1,7 @@
 #include "paceline/parameter_server/quantization/pull_codec.h"
 
-#include "paceline/algo/compression/quantizer.h"
 #include "paceline/base/copy.h"
+#include "paceline/compression/quantizer.h"
 
 namespace paceline::core::ps {
 

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <vector>
 
-#include "paceline/algo/compression/quantizer.h"
 #include "paceline/base/copy.h"
+#include "paceline/compression/quantizer.h"
 
 namespace paceline::core::ps {
 

@@ -2,8 +2,8 @@
 
 #include <algorithm>
 
-#include "paceline/algo/compression/quantizer.h"
 #include "paceline/base/random.h"
+#include "paceline/compression/quantizer.h"
 
 namespace paceline::core::ps {
 namespace {

@@ -5,8 +5,8 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/compression/low_rank.h"
 #include "paceline/base/tensor.h"
+#include "paceline/compression/low_rank.h"
 
 namespace paceline::core::ps {
 

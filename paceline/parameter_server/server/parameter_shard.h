@@ -4,7 +4,7 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/optim/shard_optimizer.h"
+#include "paceline/optim/shard_optimizer.h"
 #include "paceline/parameter_server/push/push.h"
 
 namespace paceline::core::ps {

@@ -5,8 +5,8 @@
 #include <limits>
 #include <utility>
 
-#include "paceline/algo/optim/mean.h"
 #include "paceline/base/finite.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/shards.h"
 
 namespace paceline::core::ps {

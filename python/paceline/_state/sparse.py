@@ -1,6 +1,6 @@
 """The codec of merges in its two forms: tensor operations for a device, and the C++ kernel for the host.
 
-paceline/algo/compression/sparse.h describes the format. Both forms give the same messages, and the same bits in the
+paceline/compression/sparse.h describes the format. Both forms give the same messages, and the same bits in the
 base.
 """
 

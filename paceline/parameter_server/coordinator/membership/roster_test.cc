@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 
-#include "paceline/algo/sync/registry.h"
+#include "paceline/sync/registry.h"
 
 namespace paceline::core::ps {
 namespace roster_test {

@@ -1,1 +1,1 @@
-paceline_module(coded DEPS ps coding)
+paceline_module(coded DEPS parameter_server coding)

@@ -4,9 +4,9 @@
 #include <map>
 #include <utility>
 
-#include "paceline/algo/coding/encode.h"
-#include "paceline/algo/optim/mean.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/encode.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/codes.h"
 #include "paceline/parameter_server/push/integrity.h"

@@ -2,7 +2,7 @@
 
 #include <memory>
 
-#include "paceline/algo/coding/code.h"
+#include "paceline/coding/code.h"
 #include "paceline/parameter_server/push/push.h"
 
 namespace paceline::core::ps::coded {

@@ -6,9 +6,9 @@
 #include <string>
 #include <vector>
 
-#include "paceline/algo/coding/code.h"
-#include "paceline/algo/sync/policy_base.h"
+#include "paceline/coding/code.h"
 #include "paceline/parameter_server/push/codes.h"
+#include "paceline/sync/policy_base.h"
 
 namespace paceline::core::ps::coded {
 

@@ -3,7 +3,7 @@
 #include <gmock/gmock.h>
 
 #include "paceline/parameter_server/push/coded/library.h"
-#include "tests/fixtures/algo/sync/testing.h"
+#include "tests/fixtures/sync/testing.h"
 
 namespace paceline::core::ps::coded {
 namespace coded_bsp_test {

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <utility>
 
-#include "paceline/algo/coding/decomposed_word.h"
-#include "paceline/algo/coding/encode.h"
+#include "paceline/coding/decomposed_word.h"
+#include "paceline/coding/encode.h"
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/coded/shard_sum.h"
 #include "paceline/parameter_server/push/integrity.h"

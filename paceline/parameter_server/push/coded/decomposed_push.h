@@ -3,14 +3,14 @@
 #include <memory>
 #include <vector>
 
-#include "paceline/algo/coding/code.h"
-#include "paceline/algo/coding/ranks.h"
+#include "paceline/coding/code.h"
+#include "paceline/coding/ranks.h"
 #include "paceline/parameter_server/push/push.h"
 
 namespace paceline::core::ps::coded {
 
 // This push has an interpolative decomposition of each suitable matrix of its group's sum
-// (algo/coding/decomposed_word.h). The worker checks it, so a server never asks for more.
+// (coding/decomposed_word.h). The worker checks it, so a server never asks for more.
 //
 // The servers name the highest ranks, and a worker keeps no state. So all workers of a group push
 // the same bits, even if one of them has missed some steps.

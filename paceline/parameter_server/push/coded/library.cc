@@ -3,10 +3,10 @@
 #include <utility>
 #include <vector>
 
-#include "paceline/algo/coding/decomposed_word.h"
-#include "paceline/algo/coding/partition_groups.h"
-#include "paceline/algo/coding/registry.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/decomposed_word.h"
+#include "paceline/coding/partition_groups.h"
+#include "paceline/coding/registry.h"
 #include "paceline/parameter_server/push/coded/code_word.h"
 #include "paceline/parameter_server/push/coded/coded_bsp.h"
 #include "paceline/parameter_server/push/coded/decomposed_push.h"

@@ -1,6 +1,6 @@
-#include "paceline/algo/sync/registry.h"
 #include "paceline/parameter_server/coordinator/coordinator.h"
 #include "paceline/parameter_server/push/coded/library.h"
+#include "paceline/sync/registry.h"
 #include "tests/fixtures/parameter_server/small_run.h"
 #include "tests/fixtures/protocol/message_generator.h"
 

@@ -2,10 +2,10 @@
 
 #include <algorithm>
 
-#include "paceline/algo/coding/encode.h"
-#include "paceline/algo/optim/mean.h"
 #include "paceline/base/finite.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/encode.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
 
 namespace paceline::core::ps::coded {

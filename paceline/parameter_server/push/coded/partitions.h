@@ -6,7 +6,7 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/coding/code.h"
+#include "paceline/coding/code.h"
 #include "paceline/core/sample_order.h"
 #include "paceline/parameter_server/push/push.h"
 

@@ -4,8 +4,8 @@
 #include <new>
 #include <utility>
 
-#include "paceline/algo/coding/encode.h"
-#include "paceline/algo/optim/mean.h"
+#include "paceline/coding/encode.h"
+#include "paceline/optim/mean.h"
 #include "paceline/parameter_server/push/codes.h"
 
 namespace paceline::core::ps::coded {

@@ -8,7 +8,7 @@
 #include <span>
 #include <vector>
 
-#include "paceline/algo/coding/code.h"
+#include "paceline/coding/code.h"
 #include "paceline/parameter_server/push/push.h"
 
 namespace paceline::core::ps::coded {

@@ -4,8 +4,8 @@
 #include <set>
 #include <utility>
 
-#include "paceline/algo/coding/layered.h"
 #include "paceline/base/text.h"
+#include "paceline/coding/layered.h"
 #include "paceline/parameter_server/push/coded/partitions.h"
 #include "paceline/parameter_server/push/coded/shard_sum.h"
 #include "paceline/parameter_server/push/codes.h"

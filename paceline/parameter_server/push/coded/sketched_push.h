@@ -3,8 +3,8 @@
 #include <memory>
 #include <vector>
 
-#include "paceline/algo/coding/code.h"
-#include "paceline/algo/coding/ranks.h"
+#include "paceline/coding/code.h"
+#include "paceline/coding/ranks.h"
 #include "paceline/parameter_server/push/push.h"
 
 namespace paceline::core::ps::coded {

@@ -1,0 +1,26 @@
+#pragma once
+
+#include <nlohmann/json.hpp>
+
+#include "paceline/experiments/compare.h"
+
+namespace paceline::lab {
+
+// Returns what `paceline sim --json` prints (docs/reference/json.md): the means over the seeds,
+// their spread, and each seed's own metrics.
+nlohmann::ordered_json to_json(const Comparison& comparison);
+nlohmann::ordered_json to_json(const PolicyOutcome& policy);
+
+// A Spread summarises one metric over the seeds that have it.
+struct Spread {
+  double mean = 0;
+  double low = 0;
+  double high = 0;
+  std::size_t count = 0;  // Seeds that have the metric.
+};
+Spread spread_of(const PolicyOutcome& policy,
+                 const std::function<std::optional<double>(const Outcome&)>& figure);
+// The unit is samples per second with training, and batches per second without.
+Spread throughput_of(const PolicyOutcome& policy);
+
+}  // namespace paceline::lab

@@ -1,0 +1,11 @@
+// paceline-experiments-torch runs `paceline sim` on models that need LibTorch.
+
+#include "paceline/experiments/setup.h"
+#include "paceline/os/self.h"
+#include "paceline/trainers/libtorch/builtin.h"
+
+int main(int argc, char** argv) {
+  using namespace paceline;
+  os::keep_freed_memory();
+  return lab::run_program(argc, argv, {.make_torch = train::make_torch});
+}

@@ -1,0 +1,27 @@
+#include "paceline/monitoring/dashboard/dashboard.h"
+
+#include <string_view>
+
+namespace paceline::page {
+
+// CMakeLists.txt makes this text from the files in web/.
+extern const char kHtml[];
+
+std::string live_html() { return kHtml; }
+
+std::string report_html(const report::Json& data) {
+  // JSON has "<" only inside strings. Without it, no text can end the element or begin a comment.
+  std::string escaped;
+  for (const char c : data.dump(-1, ' ', false, report::Json::error_handler_t::replace)) {
+    if (c == '<') {
+      escaped += "\\u003c";
+    } else {
+      escaped += c;
+    }
+  }
+  constexpr std::string_view kElement = R"(<script id="data" type="application/json">)";
+  std::string html = kHtml;
+  return html.insert(html.find(kElement) + kElement.size(), escaped);
+}
+
+}  // namespace paceline::page

@@ -1,0 +1,15 @@
+#pragma once
+
+#include <string>
+
+#include "paceline/monitoring/report/json_field.h"
+
+// The dashboard is one HTML file that loads nothing else. Its sources are in web/.
+namespace paceline::page {
+
+// Returns the dashboard of a live run. It asks its server for `data`.
+std::string live_html();
+// Returns the dashboard with `data` inside, which docs/reference/json.md describes.
+std::string report_html(const report::Json& data);
+
+}  // namespace paceline::page

@@ -1,0 +1,372 @@
+#include "paceline/monitoring/report/report.h"
+
+#include <algorithm>
+#include <set>
+
+#include "paceline/base/json.h"
+#include "paceline/base/printable.h"
+#include "paceline/base/text.h"
+#include "paceline/monitoring/report/history/history.h"
+#include "paceline/monitoring/report/json_field.h"
+#include "paceline/monitoring/report/scores.h"
+#include "paceline/monitoring/report/summary.h"
+#include "paceline/monitoring/report/table.h"
+
+namespace paceline::report {
+namespace {
+
+// ---- what each run is called: its policy, and what tells it from the others ----
+
+std::string policy_of(const Json& summary) {
+  const std::string policy = text(summary, "policy");
+  return policy.empty() ? "lockstep" : policy;
+}
+
+std::string name_of(const ReportRun& run) {
+  return run.name.empty() ? text(run.summary, "run") : run.name;
+}
+
+std::vector<std::string> labels_of(std::span<const ReportRun> runs) {
+  std::vector<std::string> labels;
+  for (const bool with_seed : {false, true}) {
+    labels.clear();
+    for (const ReportRun& run : runs) {
+      const std::string seed = fixed(number(run.summary, "seed").value_or(0), 0);
+      labels.push_back(!run.summary.is_object() ? name_of(run)
+                       : with_seed              ? cat(policy_of(run.summary), ", seed ", seed)
+                                                : policy_of(run.summary));
+    }
+    if (std::set(labels.begin(), labels.end()).size() == labels.size()) return labels;
+  }
+  std::ranges::transform(runs, labels.begin(), name_of);
+  return labels;
+}
+
+// ---- the table ----
+
+constexpr std::string_view kNone = "–";
+
+std::string shown(const std::optional<double>& value, int digits, std::string_view unit = "") {
+  return value ? cat(fixed(*value, digits), unit) : std::string(kNone);
+}
+std::string percent(const std::optional<double>& share, int digits = 1) {
+  return share ? shown(*share * 100, digits, "%") : std::string(kNone);
+}
+std::string size(const std::optional<double>& bytes) {
+  return bytes ? bytes_text(*bytes) : std::string(kNone);
+}
+constexpr std::size_t kWorkersShown = 32;
+
+template <typename Show>
+std::string each(const Json& values, Show show) {
+  std::vector<std::string> parts;
+  for (const Json& value : values) {
+    if (parts.size() == kWorkersShown) {
+      parts.push_back(cat("… of ", values.size()));
+      break;
+    }
+    parts.push_back(show(as_number(value)));
+  }
+  return parts.empty() ? std::string(kNone) : join(parts, " · ");
+}
+std::string whole(const std::optional<double>& value) { return shown(value, 0); }
+
+std::string above(double normal, const std::optional<double>& value) {
+  return value > normal ? whole(value) : "";
+}
+
+// The summary counts a step of lockstep as one batch, even if the script accumulates several.
+bool counts_steps(const Json& summary) { return !field(summary, "mode").is_null(); }
+
+// Returns "32 samples", or for a script "32 steps" or "32 batches".
+std::string in_ledger_units(const Json& summary, const std::optional<double>& count) {
+  if (text(field(summary, "ledger"), "unit") != "batches") return cat(whole(count), " samples");
+  return cat(whole(count), counts_steps(summary) ? " steps" : " batches");
+}
+
+std::string to_target(const Json& summary) {
+  const auto target = number(summary, "target_accuracy");
+  if (!target) return std::string(kNone);
+  const auto seconds = number(summary, "seconds_to_target");
+  const bool measured = number(summary, "test_accuracy").has_value();
+  const bool is_bound = seconds && !text(summary, "target_problem").empty();
+  return cat(percent(target), is_bound ? ": at most " : ": ",
+             seconds    ? shown(seconds, 1, "s")
+             : measured ? "not reached"
+                        : "never measured");
+}
+
+// Names the version that a test metric belongs to, if that is not the saved one.
+std::string with_version(const Json& summary, const std::string& metric) {
+  const auto evaluated = number(summary, "evaluated_version");
+  const auto saved = number(summary, "saved_version");
+  if (!saved || evaluated == saved || metric == kNone) return metric;
+  return cat(metric, " of version ", whole(evaluated), ", but version ", whole(saved),
+             " was saved; ", text(summary, "evaluation_problem"));
+}
+
+std::string accuracy(const Json& summary) {
+  const std::string why = text(summary, "evaluation_problem");
+  if (!number(summary, "evaluated_version") && !why.empty()) return cat("not measured; ", why);
+  return with_version(summary, percent(number(summary, "test_accuracy"), 2));
+}
+
+std::string pushes(const Json& summary) {
+  if (number(summary, "servers") == 0) return {};
+  const Json& of = field(summary, "pushes");
+  std::string text;
+  for (const char* what : {"applied", "dropped", "repeated", "failed", "cancelled"}) {
+    const auto count = number(of, what);
+    if (count && (*count > 0 || text.empty())) {
+      text += cat(text.empty() ? "" : ", ", whole(count), " ", what);
+    }
+  }
+  return text;
+}
+
+std::string left_out(const Json& summary) {
+  std::vector<std::string> parts;
+  for (const char* file : {"decisions.jsonl", "metrics.jsonl", "logs"}) {
+    const auto count = number(field(summary, "left_out"), file);
+    if (count && *count > 0) parts.push_back(cat(whole(count), " lines of ", file));
+  }
+  return join(parts);
+}
+
+using Cell = std::string (*)(const Json& summary);
+struct Row {
+  std::string_view head;
+  Cell cell;
+};
+
+constexpr Row kRows[] = {
+    {"run", [](const Json& s) { return text(s, "run"); }},
+    {"speed-up", [](const Json& s) { return number(s, "workers") == 1 ? "" : speedup_text(s); }},
+    {"same as one machine",
+     [](const Json& s) -> std::string {
+       if (field(s, "mode").is_null() || field(s, "verdict").is_null()) return "";
+       std::string verdict = text(s, "verdict");
+       if (verdict == "similar" || verdict == "unchecked") return verdict;
+       return field(s, "exact") == true ? "yes" : "no";
+     }},
+    {"plan", [](const Json& s) { return text(s, "reason"); }},
+    {"exit",
+     [](const Json& s) {
+       const auto code = number(s, "exit_code");
+       return cat(text(s, "exit"), code && *code != 0 ? cat(" (exit code ", whole(code), ")") : "");
+     }},
+    {"policy",
+     [](const Json& s) {
+       const std::string code = text(s, "code");
+       return cat(policy_of(s), code.empty() || code == "none" ? "" : cat(" under ", code));
+     }},
+    {"time to target", to_target},
+    {"test accuracy", accuracy},
+    {"test loss", [](const Json& s) { return with_version(s, shown(number(s, "test_loss"), 4)); }},
+    {"R²", [](const Json& s) { return shown(number(s, "r2"), 3); }},
+    {"baseline", baseline_text},
+    {"recall", recall_text},
+    {"best model", best_model_text},
+    {"training loss", [](const Json& s) { return shown(number(s, "train_loss"), 4); }},
+    {"time", [](const Json& s) { return shown(number(s, "seconds"), 1, "s"); }},
+    {"set-up", [](const Json& s) { return shown(number(s, "setup_seconds"), 1, "s"); }},
+    {"samples", [](const Json& s) { return whole(number(s, "samples")); }},
+    {"steps", [](const Json& s) { return counts_steps(s) ? whole(number(s, "batches")) : ""; }},
+    {"batches", [](const Json& s) { return counts_steps(s) ? "" : whole(number(s, "batches")); }},
+    {"retrained",
+     [](const Json& s) {
+       const Json& again = field(field(s, "ledger"), "again");
+       double all = 0;
+       for (const char* lost : {"worker", "coordinator", "server"}) {
+         all += number(again, lost).value_or(0);
+       }
+       return all > 0 ? in_ledger_units(s, all) : std::string();
+     }},
+    {"repeated steps", [](const Json& s) { return above(0, number(s, "repeated_steps")); }},
+    {"skipped",
+     [](const Json& s) {
+       const auto count = number(field(s, "ledger"), "lost");
+       return count && *count > 0 ? in_ledger_units(s, count) : std::string();
+     }},
+    {"samples not trained", [](const Json& s) { return above(0, number(s, "samples_missing")); }},
+    {"machine, by worker",
+     [](const Json& s) {
+       std::vector<std::string> names;
+       for (const Json& name : list(s, "machines")) {
+         if (names.size() < kWorkersShown)
+           names.push_back(name.is_string() ? name.get<std::string>() : std::string(kNone));
+       }
+       return std::set(names.begin(), names.end()).size() > 1 ? join(names, " · ") : "";
+     }},
+    {"share, by worker",
+     [](const Json& s) {
+       return each(list(s, "share"), [](const auto& share) { return percent(share, 0); });
+     }},
+    {"steps, by worker", [](const Json& s) { return each(list(s, "steps"), whole); }},
+    {"local steps per merge", [](const Json& s) { return above(1, number(s, "local_steps")); }},
+    {"waiting, by worker",
+     [](const Json& s) {
+       return each(list(s, "wait_share"), [](const auto& share) { return percent(share); });
+     }},
+    {"staleness, median / p95 / max",
+     [](const Json& s) {
+       const Json& of = field(s, "staleness");
+       if (!number(of, "max")) return std::string();
+       return cat(whole(number(of, "p50")), " / ", whole(number(of, "p95")), " / ",
+                  whole(number(of, "max")));
+     }},
+    {"pushes", pushes},
+    {"pushed", [](const Json& s) { return size(number(field(s, "bytes"), "pushed")); }},
+    {"pulled", [](const Json& s) { return size(number(field(s, "bytes"), "pulled")); }},
+    {"traffic saved", saved_bytes_text},
+    {"omitted from files", left_out},
+    {"SHA-256 of the model",
+     [](const Json& s) {
+       const std::string sum = text(s, "param_sha256");
+       return sum.empty() ? std::string(kNone) : sum.substr(0, 16);
+     }},
+};
+
+// Returns the table's cells. It leaves out the rows that are empty for all runs.
+std::vector<std::vector<std::string>> metric_rows(std::span<const ReportRun> runs) {
+  std::vector<std::vector<std::string>> rows;
+  for (const Row& row : kRows) {
+    std::vector<std::string> cells{std::string(row.head)};
+    for (const ReportRun& run : runs) cells.push_back(row.cell(run.summary));
+    const auto is_empty = [](const std::string& cell) { return cell.empty() || cell == kNone; };
+    if (!std::all_of(cells.begin() + 1, cells.end(), is_empty)) rows.push_back(std::move(cells));
+  }
+  return rows;
+}
+
+// ---- the rest ----
+
+// A run without a history still has its evaluations in its summary.
+Json history_of_evaluations(const Json& summary) {
+  Frame frame{.seconds = std::clamp(number(summary, "seconds").value_or(0), 0.0, kMaxSeconds)};
+  for (const Json& each : list(summary, "accuracy")) {
+    const auto at = number(each, "seconds");
+    const double step = number(each, "step").value_or(0);
+    if (!at || *at < 0 || *at > kMaxSeconds || step < 0 || step > 1e18) continue;
+    for (const char* metric : {"accuracy", "loss"}) {
+      if (const auto value = number(each, metric)) {
+        frame.points.push_back(
+            {cat("test_", metric), static_cast<std::uint64_t>(step), *at, *value});
+      }
+    }
+  }
+  History history;
+  history.add(frame);
+  return history.to_json();
+}
+
+// Returns a sentence for the run's error, for doubts about its model, and for each alert, lost
+// process and skipped batch.
+std::vector<std::string> troubles(const Json& summary) {
+  std::vector<std::string> out;
+  const Json& error = field(summary, "error");
+  if (error.is_object()) {
+    out.push_back(to_string(Error{
+        .what = text(error, "what"), .fix = text(error, "fix"), .where = text(error, "where")}));
+  }
+  for (const std::string& problem :
+       {baseline_warning(summary), text(summary, "best_problem"), text(summary, "target_problem"),
+        text(summary, "optimizer_problem")}) {
+    if (!problem.empty()) out.push_back(problem);
+  }
+  for (std::string& alert : alert_lines(summary)) out.push_back(std::move(alert));
+  for (const Json& failure : list(summary, "failures")) {
+    const std::string why = text(failure, "text");
+    const auto step = number(failure, "at_step");
+    out.push_back(cat(text(failure, "role"), " ", whole(number(failure, "rank")), ": ",
+                      why.empty() ? text(failure, "cause") : why, " at ",
+                      shown(number(failure, "at_seconds"), 1, " s"),
+                      step ? cat(", step ", whole(step)) : ""));
+  }
+  for (const Json& batch : list(summary, "skipped")) {
+    out.push_back(cat(in_ledger_units(summary, number(batch, "count")), " from position ",
+                      whole(number(batch, "begin")), " were skipped: ", text(batch, "why")));
+  }
+  return out;
+}
+
+// Returns the lines below the table.
+std::string notes_text(const Json& summary) {
+  std::string out;
+  for (const std::string& remark : remark_lines(summary)) out += cat(remark, "\n");
+  for (const std::string& trouble : troubles(summary))
+    out += cat("! ", printable_lines(trouble), "\n");
+  return out;
+}
+
+}  // namespace
+
+std::string report_text(std::span<const ReportRun> runs) {
+  Table table(std::vector<Table::Column>(runs.size() + 1));
+  for (auto& cells : metric_rows(runs)) table.add(std::move(cells));
+  std::string out = table.text();
+  for (const ReportRun& run : runs) out += notes_text(run.summary);
+  return out;
+}
+
+std::string brief_text(const Json& summary, const std::string& report_file) {
+  const bool has_target = number(summary, "target_accuracy").has_value();
+  const bool has_only_loss = number(summary, "test_loss") && !number(summary, "test_accuracy");
+  const std::set<std::string> heads{has_target ? "time to target" : "training loss",
+                                    has_only_loss ? "test loss" : "test accuracy",
+                                    "R²",
+                                    "baseline",
+                                    "recall",
+                                    "best model",
+                                    "time",
+                                    "traffic saved"};
+  const ReportRun run{.summary = summary};
+  Table table(std::vector<Table::Column>(2));
+  for (auto& cells : metric_rows({&run, 1})) {
+    if (heads.contains(cells.front())) table.add({cells.front() + ":", cells.back()});
+  }
+  if (!report_file.empty())
+    table.add({"report:", cat(report_file, " (`paceline status` prints all metrics)")});
+  return table.text() + notes_text(summary);
+}
+
+ReportRun read_run(const store::RunFolder& folder) {
+  ReportRun run{.summary = read_summary(folder).value_or(Json()),
+                .config_toml = store::read_file(folder.config()).value_or(""),
+                .name = folder.name()};
+  const std::string saved = store::read_file(folder.history()).value_or("");
+  if (const auto history = History::from_json(parse_json_or_null(saved, kLocalJson))) {
+    run.history = history->to_json();
+  }
+  return run;
+}
+
+Json page_data(std::span<const ReportRun> runs) {
+  const std::vector<std::string> labels = labels_of(runs);
+  const auto rows = metric_rows(runs);
+  Json entries = Json::array();
+  for (std::size_t i = 0; i < runs.size(); ++i) {
+    const ReportRun& run = runs[i];
+    Json evaluated = history_of_evaluations(run.summary);
+    Json entry = run.history.is_object() ? run.history : evaluated;
+    for (const auto& [name, curve] : evaluated["curves"].items()) entry["curves"][name] = curve;
+    entry["name"] = name_of(run);
+    entry["label"] = run.label.empty() ? labels[i] : run.label;
+    entry["stale_seconds"] = nullptr;
+    entry["summary"] = run.summary;
+    entry["config"] = run.config_toml.empty() ? Json() : Json(run.config_toml);
+    Json& table = entry["table"] = Json::array();
+    for (const auto& cells : rows) {
+      // The dashboard has a table of the machines.
+      if (run.history.is_object() && cells.front().ends_with(", by worker")) continue;
+      if (run.summary.is_object()) table.push_back(Json::array({cells.front(), cells[i + 1]}));
+    }
+    entries.push_back(std::move(entry));
+  }
+  return {{"live", false},
+          {"actions", Json::array()},
+          {"problems", Json::array()},
+          {"runs", std::move(entries)}};
+}
+
+}  // namespace paceline::report

@@ -1,0 +1,77 @@
+#pragma once
+
+#include <cstddef>
+#include <memory>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "paceline/base/result.h"
+#include "paceline/optim/momentum.h"
+
+namespace paceline::optim {
+
+// Holds the [optimizer] table of a configuration, without the learning rate. The run owns the
+// learning rate (schedule.h) and passes it with each step.
+struct OptimizerConfig {
+  std::string name = "sgd";  // sgd, adam, adamw, adagrad, sparse_adam
+  double momentum = 0;       // sgd: 0 <= momentum < 1
+  bool nesterov = false;     // sgd: looks ahead along the momentum; needs momentum > 0
+  double weight_decay = 0;   // >= 0. adamw: decoupled; sparse_adam: 0; else added to the gradient
+  double beta1 = 0.9;        // adam, adamw, sparse_adam: decay of the mean, 0 <= beta1 < 1
+  double beta2 = 0.999;      // adam, adamw, sparse_adam: decay of the mean square, like beta1
+  double eps = 1e-8;         // all but sgd: > 0
+  double lr_decay = 0;       // adagrad: >= 0
+  double initial_accumulator_value = 0;  // adagrad: >= 0
+
+  bool operator==(const OptimizerConfig&) const = default;
+};
+
+// Views all state that the next update depends on. The caller may read it or write it in place.
+struct OptimizerState {
+  std::vector<std::span<float>> vectors;  // [size] each: a number for each parameter
+  std::span<float> scalars;               // the same for all of them
+};
+
+// Holds an update rule and its state for one shard of the flat parameter vector. The rule works
+// elementwise, so the result has the same bits for any sharding and any SIMD width.
+// The class is not thread-safe: a shard has one owner.
+class Optimizer {
+ public:
+  virtual ~Optimizer() = default;
+
+  // Applies one update in place, in one pass over memory. `parameters` and `gradient` are [size]
+  // and must not overlap. A wrong size is a bug, because the caller has checked the network input.
+  void step(std::span<float> parameters, std::span<const float> gradient, float lr,
+            const Backdating& backdating = {});
+
+  // Applies the same update in pieces, for a gradient that is decoded in blocks that stay in the
+  // cache. Call begin(), then move() each element once, in ranges of any order. The result has the
+  // same bits as that of step(). An update of a table moves only some rows.
+  virtual void begin(float lr, const Backdating& backdating = {}) = 0;
+  // Both spans start at element `first` of the shard. They must end at or before size().
+  virtual void move(std::size_t first, std::span<float> parameters,
+                    std::span<const float> gradient) = 0;
+
+  // Sets the hyperparameters of the following updates, as a scheduler does. The state stays, so
+  // `config` must have passed check_change().
+  virtual void set_config(const OptimizerConfig& config) = 0;
+
+  virtual std::size_t size() const = 0;
+
+  // Returns the state for a checkpoint. The number and sizes of the views depend only on the config
+  // and the size. The views live as long as the optimizer.
+  virtual OptimizerState state() = 0;
+};
+
+// `size` is the number of floats in the shard. Errors name the key, such as "optimizer.momentum".
+Result<std::unique_ptr<Optimizer>> make_optimizer(const OptimizerConfig& config, std::size_t size);
+
+// Only checks the config, for a program that has no shard.
+Status check(const OptimizerConfig& config);
+// Checks that the rule leaves a row without a gradient alone, as a table needs.
+Status check_for_table(const OptimizerConfig& config);
+// Checks that an optimizer which was made with `first` has the state that `later` needs.
+Status check_change(const OptimizerConfig& first, const OptimizerConfig& later);
+
+}  // namespace paceline::optim

@@ -1,0 +1,46 @@
+#pragma once
+
+#include <cstddef>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "paceline/optim/optimizer.h"
+
+// Implements stochastic gradient descent with momentum, as torch.optim.SGD does with dampening 0.
+//
+// Source: Sutskever et al., "On the importance of initialization and momentum in deep learning",
+// ICML 2013, in PyTorch's form, where the velocity holds no learning rate:
+//   d <- gradient + weight_decay w,  v <- momentum v + d,
+//   w <- w - lr v, or with Nesterov  w <- w - lr (d + momentum v).
+// PyTorch begins with v = d. This class does the same, because v starts at 0. For a late or
+// partial update, the rule of momentum.h replaces the updates of v and w above.
+//
+// As in PyTorch, a weight with a gradient of 0 stops shrinking when the step is too small for a
+// float: below lr weight_decay / (1 - momentum) = 6e-8. With a gradient, the rounding errors
+// average out. adamw has no such limit.
+namespace paceline::optim {
+
+class SGD final : public Optimizer {
+ public:
+  // `config` must have passed check().
+  SGD(const OptimizerConfig& config, std::size_t size);
+
+  void set_config(const OptimizerConfig& config) override { config_ = config; }
+  void begin(float lr, const Backdating& backdating = {}) override;
+  void move(std::size_t first, std::span<float> parameters,
+            std::span<const float> gradient) override;
+  std::size_t size() const override { return size_; }
+  // Returns the velocity, or nothing if the first momentum was 0.
+  OptimizerState state() override;
+
+ private:
+  std::size_t size_;
+  OptimizerConfig config_;
+  bool has_velocity_;
+  std::vector<float> velocity_;  // [size]; empty without momentum
+  float lr_ = 0;                 // of the current update
+  std::optional<Momentum> scaled_;
+};
+
+}  // namespace paceline::optim
